@@ -39,6 +39,7 @@ from .invisible import (
     lease_key,
     lease_note,
 )
+from .keys.journal import Journal
 from .keys.leases import Ack, KeyLeases
 from .leader_service import LeaderService
 from .lease_states import Report, State
@@ -121,7 +122,7 @@ class PoppedMessages(LeaderService):
             on_failure=self._interrupt,
             flush_soon=node.pending.flush_soon,
         )
-        self.keys = KeyLeases(self._notes, self._offsets, self.now_ms)
+        self.keys = KeyLeases(self._notes, Journal(queues, reader), self._offsets, self.now_ms)
         self._notes.oldest_rows = self.keys.oldest_note
         node.pending.before_write, node.pending.on_drop = self._append_notes, self._dropped
         self._redelivery = Redelivery(
@@ -169,6 +170,7 @@ class PoppedMessages(LeaderService):
                 await self._redelivery.redeliver(local, reserve=True)
             if self._invisible.stored_before(pos):
                 await self._notes.write_again(pos)
+            await self.keys.write_parked_again(pos)
             await self.keys.write_again(pos)
             await self._settled()  # the copies of a concurrent round
         finally:
@@ -243,7 +245,7 @@ class PoppedMessages(LeaderService):
 
     def unfinished(self, queue: GroupQueue) -> Unfinished | None:
         """Return what the group has popped from a queue and not acknowledged; None: nothing."""
-        if (table := self.keys.table(queue)) is not None and table.rows:
+        if (table := self.keys.table(queue)) is not None:
             return table.unfinished(next((row for _, row in self.keys.oldest(queue)), None))
         leased = self._invisible.get(lease_key(queue))
         lease = leased.note.lease if leased else None
@@ -565,7 +567,7 @@ class PoppedMessages(LeaderService):
         """Start a round now if an invisible time expires before the next one."""
         next_ms = self._invisible.next_ms
         is_due = next_ms is not None and next_ms < self._round_ms
-        if is_due or (self.keys.size and self._round_ms == math.inf):
+        if is_due or (self.keys.has_rows and self._round_ms == math.inf):
             self._changed.set()
 
     async def _recover(self) -> None:
@@ -604,7 +606,7 @@ class PoppedMessages(LeaderService):
         await self.keys.write_again(old_pos)
         self.keys.wake_full()
         now_ms, next_ms = self.now_ms(), self._invisible.next_ms
-        if next_ms is None and self.keys.size:
+        if next_ms is None and self.keys.has_rows:
             next_ms = now_ms + _ROUND_MS
         self._round_ms = math.inf if next_ms is None else min(next_ms, now_ms + _ROUND_MS)
         await self._wait_for_change(None if next_ms is None else self._round_ms - now_ms)

@@ -147,6 +147,7 @@ class RequestContext(BrokerService):
         self.popped.on_lease_end = self._lease_ended
         self.popped.keys.on_ready = self._keys_ready
         self.popped.keys.is_wanted = self.lite.is_wanted
+        self.lite.parking.has_cut = lambda queue: self.layouts.limit(*queue) is not None
         self.popped.has_held_pop = self.waiting_pops.holds_any_queue
         self.modes.on_withheld = lambda groups: self.manager.notify(HeartbeatChange(groups))
         self.manager.on_change = self.inherited_retries.check

@@ -19,6 +19,7 @@ from ledgermq.remoting.bodies.group import (
     RESET_AT_REPLACEMENT,
     SubscriptionGroupConfig,
 )
+from ledgermq.remoting.bodies.lite import MAX_LITE_QUOTA
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     LITE_EXPIRATION,
@@ -42,7 +43,6 @@ _OF_TOPICS: Final[dict[str, tuple[tuple[str, ...], tuple[str, ...]]]] = {
     "cleanup.policy": (("DELETE",), ("COMPACTION",)),
 }
 _MAX_FACTOR: Final = 100
-MAX_LITE_QUOTA: Final = 20_000
 # 30 days, as in RocketMQ.
 _MAX_MINUTES: Final = 43_200
 # As for fileReservedTime: 100 years.

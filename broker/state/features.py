@@ -17,7 +17,7 @@ from ledgermq.dledger.rpc.probes import PROBES_WORD
 from ledgermq.remoting.codes import ResponseCode
 
 from .metadata import Metadata
-from .topics import KEYS_USED, is_retry
+from .topics import KEYS_USED, PARKING_USED, is_retry
 
 # Member id -> the words that the member has announced; None while it is not connected. An earlier
 # announcement does not count: the member may be down for a rollback.
@@ -64,6 +64,7 @@ class Feature(Enum):
     RESERVE_TIME = "ttl", "retention times of topics", lambda m: bool(m.expiry.topics)
     STALE_MARKS = "stale", "marks of stale offsets", lambda m: bool(m.stale_marks.topics)
     KEYS = "keys", "order by key", lambda m: m.offset(*KEYS_USED) is not None
+    PARKING = "parked", "parked names", lambda m: m.offset(*PARKING_USED) is not None
 
     def __init__(self, word: str, title: str, is_in_use: Callable[[Metadata], bool]) -> None:
         self.word = word

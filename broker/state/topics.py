@@ -93,6 +93,8 @@ JAVA_TIMER_IDS: Final = (REQUEST_MODE_ID + 1, REQUEST_MODE_ID + 2)
 POSTPONED_ID: Final = REQUEST_MODE_ID + 3
 # A flag among the consumer offsets: it exists once any consumer group has been ordered by key.
 KEYS_USED: Final = (POP_GROUP, POP_TOPIC, REQUEST_MODE_ID + 4)
+# This one exists once a lite consumer group may park rows.
+PARKING_USED: Final = (POP_GROUP, POP_TOPIC, REQUEST_MODE_ID + 5)
 _SYSTEM_GROUPS = (
     TOOLS_GROUP,
     "FILTERSRV_CONSUMER",

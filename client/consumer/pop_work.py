@@ -142,6 +142,8 @@ class PopWork(Work[Leased]):
             self._pops.stop()
             if self._leases.settling or self._pops.is_stopping:
                 await self.flush()
+            if self._pops.names:
+                await self._pops.names.leave()
         finally:
             self._leases.close()
             await self.inbox.instance.close()

@@ -158,6 +158,9 @@ class SimpleConsumer:
         """
         if not self._instance.running:  # else messages since the first call could be skipped
             await self._pops.start()
+            if names := self._pops.names:
+                reports = names.keep_reporting(self._instance.routes.cached, self._pops.timeout_ms)
+                self._instance.spawn("report the keys", reports)
             if self._first_keys:
                 async with self._instance.closed_on_error():
                     await self._change("add", self._first_keys)
@@ -218,7 +221,7 @@ class SimpleConsumer:
             raise InvalidArgument("this consumer gets all keys", "Create it with keys=[]")
         route = await self._instance.routes.get(pops.names.topic, pops.timeout_ms)
         await pops.begin()
-        await pops.names.change(route.brokers, action, keys, start, pops.timeout_ms)
+        await pops.names.change(route, action, keys, start, pops.timeout_ms)
 
     # --- handlers -----------------------------------------------------------------------------
 

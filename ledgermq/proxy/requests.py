@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ledgermq.client.subscription import ALL, SQL, TAG
 from ledgermq.compiled import twin_in
+from ledgermq.remoting.bodies.lite import MAX_LIST_BYTES
 
 from .config import ProxyConfig
 from .names import MAX_CACHED_NAMES
@@ -39,8 +40,9 @@ def parse(kind: type[Request], data: bytes) -> Request:
     Raises:
         Rejection: it is malformed or too large.
     """
-    if len(data) > _MAX_REQUEST_BYTES and kind is not pb.SendMessageRequest:
-        reason = f"the {kind.__name__} has {len(data)} bytes; the limit is {_MAX_REQUEST_BYTES}"
+    most = MAX_LIST_BYTES if kind is pb.SyncLiteSubscriptionRequest else _MAX_REQUEST_BYTES
+    if len(data) > most and kind is not pb.SendMessageRequest:
+        reason = f"the {kind.__name__} has {len(data)} bytes; the limit is {most}"
         raise Rejection(Code.BAD_REQUEST, reason)
     try:
         return kind.FromString(data)

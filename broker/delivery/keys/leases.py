@@ -24,11 +24,15 @@ from ledgermq.broker.interfaces import OnWritten, OutgoingRecord
 from ledgermq.broker.log.pending_appends import awaited
 
 from .hashes import KeyHashes
+from .journal import Journal
+from .parked import ParkedRows
 from .rows import Row, RowChanges
 from .table import KeyTable
 
 # Limits of the rows: of a consumer group in a topic, and of all groups.
 MAX_ROWS, MAX_ALL_ROWS = 100_000, 500_000
+# From this share of either limit on, names without a subscriber are parked.
+CROWDED: Final = 0.1
 # Rows that one step rewrites or searches.
 _SLICE: Final = 500
 
@@ -45,7 +49,7 @@ class _Kept:
 
     Attributes:
         since: all its rows have a note from this place on.
-        size: the number of its rows at its last note; 0 once it is no longer kept.
+        size, parked_size: the numbers of its rows at its last note.
         timer: runs at `timer_ms`, when a lease may have ended.
     """
 
@@ -53,6 +57,7 @@ class _Kept:
     table: KeyTable
     since: NotePlace
     size: int = 0
+    parked_size: int = 0
     timer: asyncio.TimerHandle | None = None
     timer_ms: int = 0
 
@@ -62,20 +67,23 @@ class KeyLeases:
 
     Attributes:
         hashes: finds the messages of the rows.
-        size: the number of all rows.
+        size, parked_size: the numbers of all rows that are not parked, and of the others.
         full: the queues whose cursor waits at the limit of rows.
         on_ready: called when pops of a queue may find more: with keys that have become ready, or
             without any if the cursor may move again.
         is_wanted: returns whether a consumer of a group would get a key.
     """
 
-    def __init__(self, notes: PopNotes, offsets: PopOffsets, now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, notes: PopNotes, journal: Journal, offsets: PopOffsets, now_ms: Callable[[], int]
+    ) -> None:
         self.hashes = KeyHashes()
-        self.size = 0
+        self.size = self.parked_size = 0
         self.full: set[GroupQueue] = set()
         self.on_ready: Callable[[GroupQueue, Sequence[str]], None] = lambda _queue, _keys: None
         self.is_wanted: Callable[[str, str], bool] = lambda _group, _key: True
         self._notes = notes
+        self._journal = journal
         self._offsets = offsets
         self._now_ms = now_ms
         self._kept: dict[GroupQueue, _Kept] = {}
@@ -90,10 +98,19 @@ class KeyLeases:
 
     # --- reading ------------------------------------------------------------------------------
 
+    @property
+    def has_rows(self) -> bool:
+        """Whether any queue has a table."""
+        return bool(self._kept)
+
     def table(self, queue: GroupQueue) -> KeyTable | None:
         """Return the table of a queue; None: it has no rows, and its cursor is the offset."""
         kept = self._kept.get(queue)
         return None if kept is None else kept.table
+
+    def keeps(self, queue: GroupQueue, table: KeyTable) -> bool:
+        """Whether a table is still that of its queue."""
+        return self.table(queue) is table
 
     def handed_over(self, queue: GroupQueue) -> KeyTable | None:
         """Return the table that `hand_over` has dropped, until the group has passed its cursor."""
@@ -123,6 +140,11 @@ class KeyLeases:
     def room(self, queue: GroupQueue) -> int:
         """Return how many further rows a queue may get."""
         return min(MAX_ROWS - self._sizes[queue[:2]], MAX_ALL_ROWS - self.size)
+
+    def is_crowded(self, queue: GroupQueue) -> bool:
+        """Whether a queue has parked rows, or should begin to park."""
+        share = max(self._sizes[queue[:2]] / MAX_ROWS, self.size / MAX_ALL_ROWS)
+        return share >= CROWDED or (queue in self._kept and self._kept[queue].parked_size > 0)
 
     def is_paused(self, queue: GroupQueue) -> bool:
         """Whether pops must skip a queue for now; `on_ready` follows."""
@@ -164,7 +186,9 @@ class KeyLeases:
         The note may wait for others if `may_linger`, or without `on_done`.
         """
         kept = self._kept.get(queue) or self._keep(queue, table, self._notes.end())
-        note = rows_note(queue, table.take_changes())
+        note = rows_note(queue, changes := table.take_changes())
+        if table.parked:
+            copies = [*copies, *self._journal.records(queue, table.parked, changes, self._now_ms())]
         self._count(kept)
         note.following = table.floor
         self._offsets.advance(queue, note.following)
@@ -227,7 +251,7 @@ class KeyLeases:
         tables[queue], kept.table = kept.table, KeyTable(kept.table.floor)
         self.full.discard(queue)
         self.store(queue, kept.table)
-        while sum(len(table.rows) for table in tables.values()) > MAX_ALL_ROWS:
+        while sum(len(one.rows) + one.parked_size for one in tables.values()) > MAX_ALL_ROWS:
             del tables[next(iter(tables))]
 
     @asynccontextmanager
@@ -269,16 +293,48 @@ class KeyLeases:
         for kept in list(takewhile(lambda kept: kept.since.pos < pos, self._by_age)):
             table, since = kept.table, self._notes.end()
             keys = list(table.rows)
-            for start in range(0, len(keys), _SLICE):
-                if kept.size and kept.table is table:
+            for start in range(0, len(keys) or 1, _SLICE):
+                if self.keeps(kept.queue, table):
                     table.touch(keys[start : start + _SLICE])
                     await self.stored(kept.queue, table)
-            if kept.size and kept.table is table:
+            if self.keeps(kept.queue, table):
                 self._by_age.remove(kept)
                 kept.since = since
                 self._by_age.add(kept)
                 if not self._notes.uncommitted:
                     self._notes.store_progress()
+
+    async def write_parked_again(self, pos: int = 0) -> None:
+        """Rewrite the parked rows for which `Journal.is_old` holds."""
+        for queue in self.queues() if self.parked_size else ():
+            await budget.pause()
+            table = self.table(queue)
+            if (
+                table
+                and (rows := table.parked)
+                and self._journal.is_old(rows, pos, self.parked_size)
+            ):
+                start = self._journal.end(rows)
+                if await self._store_steps(queue, table, rows, rows.touch_all()):
+                    self._journal.restart(rows, start)
+                    await self.stored(queue, table)
+
+    async def tidy(self, queue: GroupQueue, table: KeyTable, begin: int, oldest_ms: int) -> None:
+        """Run `ParkedRows.tidy`, and store its changes."""
+        if (rows := table.parked) and self.keeps(queue, table):
+            is_done = await self._store_steps(queue, table, rows, rows.tidy(begin, oldest_ms))
+            if is_done and table.floor != self._offsets.get(queue):
+                self.store(queue, table)
+
+    async def _store_steps(
+        self, queue: GroupQueue, table: KeyTable, rows: ParkedRows, steps: Iterator[None]
+    ) -> bool:
+        """Store the changes of each step; return whether the queue still has these rows."""
+        for _ in steps:
+            await (self.stored(queue, table) if rows.splices else budget.pause())
+            if not self.keeps(queue, table) or table.parked is not rows:
+                return False
+        return True
 
     def _keep(self, queue: GroupQueue, table: KeyTable, since: NotePlace) -> _Kept:
         kept = self._kept[queue] = _Kept(queue, table, since)
@@ -292,7 +348,10 @@ class KeyLeases:
         self._sizes[kept.queue[:2]] += more
         if not self._sizes[kept.queue[:2]]:
             del self._sizes[kept.queue[:2]]
-        if kept.size:
+        if kept.parked_size or kept.table.parked:
+            self.parked_size += kept.table.parked_size - kept.parked_size
+            kept.parked_size = kept.table.parked_size
+        if kept.size or kept.parked_size:
             self._set_timer(kept)
             return
         del self._kept[kept.queue]
@@ -317,12 +376,11 @@ class KeyLeases:
     def clear(self) -> None:
         """Forget all tables; the log has them."""
         for kept in self._kept.values():
-            kept.size = 0
             _cancel_timer(kept)
         for part in (self._kept, self._by_age, self._sizes, self._replayed, self.full, self.hashes):
             part.clear()
         self._handed_over.clear()
-        self.size = 0
+        self.size = self.parked_size = 0
 
     def replay(self, queue: GroupQueue, changes: RowChanges, place: NotePlace) -> None:
         """Apply a note of the log; `recover` follows the last one."""
@@ -337,15 +395,23 @@ class KeyLeases:
         note, the rows are left out, and the group continues at its offset.
         """
         replayed, self._replayed = self._replayed, {}
+        states = {queue: last.parked for queue, (_, last, _) in replayed.items() if last.parked}
+        parked = await self._journal.recover(states)
+        tables: list[tuple[GroupQueue, KeyTable, NotePlace]] = []
         for queue, (since, last, rows) in replayed.items():
+            if queue in states and queue not in parked:
+                continue
             table = KeyTable(last.cursor)
+            table.parked = parked.get(queue)
             for key, row in rows.items():
                 table.put(key, row.taken_over(self._now_ms()))
                 await budget.pause()
-            if len(rows) == last.size and table.floor == self._offsets.get(queue):
+            if len(rows) == last.unparked_size and table.floor == self._offsets.get(queue):
                 table.take_changes()
                 table.freed.clear()
-                self._count(self._keep(queue, table, since))
+                tables.append((queue, table, since))
+        for queue, table, since in tables:  # a sweep must change none before notes are accepted
+            self._count(self._keep(queue, table, since))
 
 
 def _cancel_timer(kept: _Kept) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from hashlib import blake2b
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -12,6 +12,9 @@ from ledgermq.remoting.message.properties import order_key
 
 _MAX_KEY_CHARS: Final = 96
 _DIGEST_BYTES: Final = 16
+# The size in a note with parked rows. A leader of 0.4.0 would skip their messages; with this size
+# it takes the table for incomplete, and continues at the group's offset.
+NO_SIZE: Final = -1
 
 
 class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -51,22 +54,52 @@ class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return replace(self, lease=lease)
 
 
+class JournalPart(NamedTuple):
+    """The records that rebuild the parked rows of a queue.
+
+    Attributes:
+        first, end: the range of their numbers.
+        offset, pos: a queue offset and a log position at or before the first one.
+    """
+
+    first: int
+    end: int
+    offset: int
+    pos: int
+
+
+class ParkedState(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The attributes of `ParkedRows` in a note; `others` is the number of the other rows."""
+
+    others: int
+    size: int
+    count: int
+    floor: int
+    journal: JournalPart
+
+
 class RowChanges(msgspec.Struct, array_like=True):
     """The part of a pop note that changes the rows of a queue. Rows are whole, so it may repeat.
 
     Attributes:
-        size: the number of the queue's rows afterwards.
+        size: the number of the queue's rows afterwards, or `NO_SIZE`.
         rows: by key; None: the key is finished.
     """
 
     cursor: int
     size: int
     rows: dict[str, Row | None]
+    parked: ParkedState | None = None
+
+    @property
+    def unparked_size(self) -> int:
+        """The number of the queue's rows that are not parked."""
+        return self.size if self.parked is None else self.parked.others
 
     def replayed(self, before: dict[str, Row]) -> dict[str, Row]:
         """Return all rows after these changes; this may modify `before`."""
         rows = {key: row for key, row in self.rows.items() if row is not None}
-        if len(rows) == self.size:
+        if len(rows) == self.unparked_size:
             return rows
         for key in self.rows:
             before.pop(key, None)

@@ -7,8 +7,11 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
-from ledgermq.remoting.bodies.lite import Action
+from ledgermq.remoting.bodies.lite import CROSSING_MS, Action
+
+from .parked import ParkedRows
 
 # A subscriber is forgotten so long after its last request.
 KEPT_MS: Final = 120_000
@@ -29,6 +32,9 @@ class Subscriber:
         has_news: it has lost a name, and its copy does not say so yet.
         seen_ms: the time of its last request.
         pops: its pops that may be held.
+        changed_ms: when it has added or removed a name, if that was recently.
+        unchecked: those of its names that may be among some parked rows; without an entry, all.
+            A name is not parked while it has a subscriber, so one lookup is enough.
     """
 
     group: str
@@ -39,6 +45,20 @@ class Subscriber:
     has_news: bool = False
     seen_ms: int = 0
     pops: list[Any] = field(default_factory=list)
+    changed_ms: dict[str, int] = field(default_factory=dict)
+    unchecked: WeakKeyDictionary[ParkedRows, dict[str, None]] = field(
+        default_factory=WeakKeyDictionary
+    )
+
+    def forget_changes(self, now_ms: int) -> None:
+        """Forget the changes that no periodic list can have crossed."""
+        self.changed_ms = {n: ms for n, ms in self.changed_ms.items() if now_ms - ms < CROSSING_MS}
+
+    def corrected(self, names: Iterable[str], now_ms: int) -> dict[str, bool]:
+        """Return a periodic list with the recent changes, which the client may have made since."""
+        self.forget_changes(now_ms)
+        kept = [name for name in names if name in self.listed or name not in self.changed_ms]
+        return dict.fromkeys([*kept, *filter(self.names.__contains__, self.changed_ms)], True)
 
 
 class Subscribers:
@@ -46,10 +66,12 @@ class Subscribers:
 
     Attributes:
         all: by consumer group and client id.
+        awaited: the claims from before this leader whose clients have not restored the name yet.
     """
 
     def __init__(self) -> None:
         self.all: dict[tuple[str, str], Subscriber] = {}
+        self.awaited: dict[tuple[str, str], str] = {}
         self._by_name: dict[tuple[str, str], dict[Subscriber, None]] = {}
         self._listed = 0
 
@@ -82,7 +104,7 @@ class Subscribers:
         if action == "remove":
             return []
         if action == "replace":
-            names = {name: True for name in names if name not in own.listed}
+            names = {name: True for name in names if name not in own.names}
         evicted: dict[Subscriber, None] = {}
         for name, has in names.items():
             rivals: list[Subscriber] = []
@@ -121,9 +143,14 @@ class Subscribers:
         own.listed[name] = has
         if has:
             own.names.add(name)
+            self.awaited.pop((own.group, name), None)
+            for unchecked in own.unchecked.values() if own.unchecked else ():
+                unchecked[name] = None
             self._by_name.setdefault((own.group, name), {})[own] = None
         elif name in own.names:
             own.names.remove(name)
+            for unchecked in own.unchecked.values() if own.unchecked else ():
+                unchecked.pop(name, None)
             del self._by_name[own.group, name][own]
             if not self._by_name[own.group, name]:
                 del self._by_name[own.group, name]

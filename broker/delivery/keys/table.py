@@ -1,7 +1,7 @@
 """The cursor and the rows of one consumer group in one queue. No I/O."""
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, count, islice, takewhile
 
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from ledgermq.broker.delivery.invisible import Unfinished
 from ledgermq.broker.delivery.lease_states import State
 from ledgermq.broker.delivery.ordered_leases import OrderedLease, Renewal, next_lease
 
+from .parked import ParkedRows, fits
 from .rows import Row, RowChanges
 
 
@@ -21,6 +22,7 @@ class KeyTable:
         cursor: queue offset of the first message that no row has seen.
         rows: by key; only the methods change them.
         count: the sum of their counts.
+        parked: further rows, which the other attributes omit; None if there are none.
         ready: the ready keys in the order of their turns, each with a number that rises in it.
         freed: the keys that have become ready; the owner empties it.
         troubled: queue offset and key of the first messages that have failed or lost a lease.
@@ -30,6 +32,7 @@ class KeyTable:
         self.cursor = cursor
         self.rows: dict[str, Row] = {}
         self.count = 0
+        self.parked: ParkedRows | None = None
         self.ready: OrderedDict[str, int] = OrderedDict()
         self._turns = count()
         self.freed: list[str] = []
@@ -47,7 +50,13 @@ class KeyTable:
     @property
     def floor(self) -> int:
         """The queue offset before which all messages are finished."""
-        return min(self._by_first[0][0], self.cursor) if self.rows else self.cursor
+        floor = min(self._by_first[0][0], self.cursor) if self.rows else self.cursor
+        return min(floor, self.parked.floor) if self.parked else floor
+
+    @property
+    def parked_size(self) -> int:
+        """The number of parked rows."""
+        return self.parked.size if self.parked else 0
 
     @property
     def next_ms(self) -> int | None:
@@ -58,7 +67,8 @@ class KeyTable:
         """Return the messages of all rows; `oldest` is the first row that a consumer should get."""
         first, leased = self.cursor if oldest is None else oldest.first, len(self._by_offset)
         failures = oldest.lease.times if oldest and oldest.lease else 0
-        return Unfinished(first, leased, self.cursor, failures, max(self.count - leased, 0))
+        waiting = max(self.count - leased, 0) + (self.parked.count if self.parked else 0)
+        return Unfinished(first, leased, self.cursor, failures, waiting)
 
     def oldest(self) -> Iterator[str]:
         """Yield the keys, from that with the oldest unfinished message on."""
@@ -84,20 +94,31 @@ class KeyTable:
             return None
         return key, lease
 
+    def row_of(self, key: str) -> Row | None:
+        """Return the row of a key, even if it is parked."""
+        return self.rows.get(key) or (self.parked.get(key) if self.parked else None)
+
     def is_finished(self, key: str, offset: int) -> bool:
         """Whether the consumer group has finished the message of a key at a queue offset."""
-        row = self.rows.get(key)
+        row = self.row_of(key)
         return offset < (self.cursor if row is None else row.first)
 
     def take_changes(self) -> RowChanges:
         """Return the changes since the last call, for a note."""
         changed, self._changed = self._changed, {}
+        if self.parked and not self.parked.size:
+            self.parked = None
         return RowChanges(self.cursor, len(self.rows), changed)
 
     # --- changes ------------------------------------------------------------------------------
 
     def scan(
-        self, messages: Iterable[tuple[int, str, int]], end: int, room: int, gap_ms: int = 0
+        self,
+        messages: Iterable[tuple[int, str, int]],
+        end: int,
+        room: int,
+        gap_ms: int = 0,
+        parks: Callable[[str], bool] | None = None,
     ) -> None:
         """Move the cursor to `end`, or to the first message that needs more than `room` new rows.
 
@@ -105,9 +126,19 @@ class KeyTable:
             messages: queue offset, key and store time of those from the cursor to `end` that the
                 consumer group wants.
             gap_ms: a key without a running lease loses the messages before a longer gap; 0: never.
+            parks: selects the keys whose new rows are parked, and so need no room.
         """
         found: dict[str, list[int]] = {}
+        aside: dict[str, Row] = {}
         for offset, key, stored_ms in messages:
+            if (parks or self.parked) and key not in self.rows and key not in found:
+                if parks and parks(key):
+                    before = aside.get(key) or self._take_parked(key)
+                    aside[key] = _extended(before, offset, stored_ms, gap_ms)
+                    continue
+                if room > 0:
+                    self.unpark([key])
+                    room -= key in self.rows
             if gap_ms and self._has_expired(key, found.get(key), stored_ms - gap_ms):
                 room += 1
                 found.pop(key, None)
@@ -120,6 +151,12 @@ class KeyTable:
                 break
             found[key] = [offset, offset, 1, stored_ms]
         self.cursor = end
+        for key, row in aside.items():
+            self._put_parked(key, row)
+        self._extend(found)
+
+    def _extend(self, found: dict[str, list[int]]) -> None:
+        """Add messages to rows: by key, the first and last offset, count and last store time."""
         for key, (first, last, more, stored_ms) in found.items():
             row = self.rows.get(key) or Row(first, last, 0, stored_ms)
             lease = row.lease
@@ -127,6 +164,33 @@ class KeyTable:
                 lease = replace(lease, end=first)  # saves the search for it
             total, newest_ms = row.count + more, max(row.stored_ms, stored_ms)
             self.put(key, replace(row, last=last, count=total, stored_ms=newest_ms, lease=lease))
+
+    def park(self, keys: Iterable[str]) -> bool:
+        """Park the rows of those keys that are ready; return whether there are any."""
+        rows = {key: self.rows[key] for key in keys if key in self.ready}
+        for key, row in rows.items():
+            self.put(key, None)
+            self._put_parked(key, row)
+        return bool(rows)
+
+    def unpark(self, keys: Iterable[str]) -> bool:
+        """Make the parked ones of these keys ready; return whether there are any."""
+        before = self.parked_size
+        for key in keys:
+            if row := self._take_parked(key):
+                self.put(key, row)
+                self.expire(0)  # the end of a parked lease
+        return before != self.parked_size
+
+    def _take_parked(self, key: str) -> Row | None:
+        return self.parked.take(key) if self.parked else None
+
+    def _put_parked(self, key: str, row: Row) -> None:
+        if fits(row):
+            self.parked = self.parked or ParkedRows()
+            self.parked.add(key, row)
+        else:
+            self.put(key, row)
 
     def _has_expired(self, key: str, seen: Sequence[int] | None, oldest_ms: int) -> bool:
         row = self.rows.get(key)
@@ -142,8 +206,9 @@ class KeyTable:
         """
         has_changed = False
         for key, stored_ms in messages:
-            if (row := self.rows.get(key)) and 0 < stored_ms - row.stored_ms <= gap_ms:
-                self.put(key, replace(row, stored_ms=stored_ms))
+            if (row := self.row_of(key)) and 0 < stored_ms - row.stored_ms <= gap_ms:
+                put = self._put_parked if self._take_parked(key) else self.put
+                put(key, replace(row, stored_ms=stored_ms))
                 has_changed = True
         return has_changed
 
@@ -249,7 +314,7 @@ class KeyTable:
         self._changed.update((key, self.rows[key]) for key in keys if key in self.rows)
 
     def put(self, key: str, row: Row | None) -> None:
-        """Replace the row of a key; it goes if it is None or has no messages."""
+        """Replace the row of a key that is not parked; it goes if it is None or has no messages."""
         before = self.rows.get(key)
         if row is not None and row.first > row.last:
             row = None
@@ -296,3 +361,10 @@ class KeyTable:
             del self._by_attempt[lease.attempt][key]
             if not self._by_attempt[lease.attempt]:
                 del self._by_attempt[lease.attempt]
+
+
+def _extended(row: Row | None, offset: int, stored_ms: int, gap_ms: int) -> Row:
+    """Return a row without a running lease after a further message; see `KeyTable.scan`."""
+    if row is None or 0 < gap_ms < stored_ms - row.stored_ms:
+        return Row(offset, offset, 1, stored_ms)
+    return replace(row, last=offset, count=row.count + 1, stored_ms=max(row.stored_ms, stored_ms))

@@ -101,6 +101,8 @@ def may_find(broker: RequestContext, header: NotificationRequest, queue: GroupQu
         table and table.of_attempt(bounded(header.attempt_id))
     ):
         return True
+    if broker.lite.parking.unchecked(own, queue):
+        return True
     cursor = table.cursor if table is not None else popped.position(queue) or 0
     return cursor < _scan_end(broker, queue) and queue not in popped.keys.full
 
@@ -110,6 +112,8 @@ async def take_by_key(broker: RequestContext, p: Search, queue: GroupQueue) -> N
     keys = broker.popped.keys
     if not _is_open(broker, p, queue):
         return
+    if keys.parked_size:
+        broker.lite.parking.unpark(p.subscriber, queue)
     cursor = _cursor(broker, p, queue)
     if _has_room(broker, p):
         await _scan(broker, p, queue, cursor)
@@ -122,7 +126,7 @@ async def take_by_key(broker: RequestContext, p: Search, queue: GroupQueue) -> N
     left = 0 if queue in keys.full else max(_scan_end(broker, queue) - _cursor(broker, p, queue), 0)
     left += len(_ready(broker, p.subscriber, queue, table))
     p.rest += left
-    p.has_waited |= left > 0
+    p.has_waited |= left > 0 or bool(broker.lite.parking.unchecked(p.subscriber, queue))
 
 
 def _is_open(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
@@ -182,7 +186,9 @@ async def _scan(broker: RequestContext, p: Search, queue: GroupQueue, cursor: in
     if span is None or not _cursor(broker, p, queue) == cursor < span.offsets.stop:
         return
     table = keys.table(queue) or KeyTable(cursor)
-    table.scan(span.wanted, span.offsets.stop, keys.room(queue), broker.lite.expiration_ms(queue))
+    parks = broker.lite.parking.rule(queue) if p.subscriber else None
+    gap_ms = broker.lite.expiration_ms(queue)
+    table.scan(span.wanted, span.offsets.stop, keys.room(queue), gap_ms, parks)
     if table.cursor < span.offsets.stop:
         keys.full.add(queue)
     else:

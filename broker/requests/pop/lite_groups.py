@@ -22,6 +22,7 @@ from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.parts.claims import ClaimsDelete
 from ledgermq.remoting.message import decode_properties
 
+from .name_parking import NameParking
 from .waiting_pops import ANY_QUEUE, WaitingPops
 
 # The pause between two sweeps; at least so many times as long as the last one has taken.
@@ -38,13 +39,14 @@ class LiteGroups(LeaderTask):
     ) -> None:
         super().__init__()
         self.subscribers = Subscribers()
+        self.parking = NameParking(node, reader, delivery)
         self._node = node
         self._metadata = node.metadata
         self._reader = reader
         self._popped = delivery.popped
         self._queues = delivery.pop_queues
         self._pops = pops
-        # The consumer groups and names whose start is being searched.
+        # The consumer groups and names whose start is being searched, or whose claim is written.
         self._paused: Counter[tuple[str, str]] = Counter()
 
     def has_subscribers(self, group: str) -> bool:
@@ -83,21 +85,35 @@ class LiteGroups(LeaderTask):
                     pop.wake(False)
 
     @contextmanager
-    def paused(self, group: str, name: str) -> Iterator[None]:
-        """A context in which no subscriber gets a name."""
-        self._paused[group, name] += 1
+    def paused(self, group: str, names: Collection[str]) -> Iterator[None]:
+        """A context in which no subscriber gets these names."""
+        self._paused.update((group, name) for name in names)
         try:
             yield
         finally:
-            self._paused[group, name] -= 1
-            if not self._paused[group, name]:
-                del self._paused[group, name]
-            self.wake(self.subscribers.of(group, [name]))
+            for name in names:
+                self._paused[group, name] -= 1
+                if not self._paused[group, name]:
+                    del self._paused[group, name]
+            self.wake(self.subscribers.of(group, names))
+
+    def is_free(self, group: str, name: str) -> bool:
+        """Whether an exclusive name has no owner, nor one that is about to add or restore it."""
+        is_expected = (group, name) in self._paused or (group, name) in self.subscribers.awaited
+        return not (is_expected or self.subscribers.of(group, [name]))
 
     @override
     def lead(self, ready: bool) -> None:
         self.subscribers = Subscribers()
+        if ready:
+            self.subscribers.awaited = self._metadata.claims.copy()
+        self.parking.lead(ready)
         super().lead(ready)
+
+    @override
+    async def close(self) -> None:
+        await self.parking.close()
+        await super().close()
 
     @override
     async def _run(self) -> None:
@@ -108,6 +124,7 @@ class LiteGroups(LeaderTask):
             start_ms = mono_ms()
             with suppress(PeerError):  # a failed read or append; the next sweep repeats it
                 if mono_ms() > restored_ms:
+                    self.subscribers.awaited.clear()
                     await self.trim_claims()
                 await self.sweep()
             took_ms = mono_ms() - start_ms
@@ -125,17 +142,23 @@ class LiteGroups(LeaderTask):
             await budget.pause()
 
     async def sweep(self) -> None:
-        """Forget the subscribers that have left, and drop the rows of expired names."""
+        """Forget the subscribers that have left, drop expired names, and park unread ones."""
         for name, own in list(self.subscribers.all.items()):
             is_gone = mono_ms() - own.seen_ms > KEPT_MS or not self.has_subscribers(own.group)
             if is_gone and self.subscribers.all.get(name) is own:
                 self.subscribers.forget(*name)
+            own.forget_changes(mono_ms())
             await budget.pause()
         for queue in self._popped.keys.queues():
             await budget.pause()
             table = self._popped.keys.table(queue)
-            if table is not None and (expiration_ms := self.expiration_ms(queue)):
+            if table is None or not self._popped.is_ready:
+                continue
+            if expiration_ms := self.expiration_ms(queue):
                 await self._expire(queue, table, expiration_ms)
+            await self.parking.sweep(queue, table, expiration_ms)
+        if self._popped.is_ready:
+            await self._popped.keys.write_parked_again()
 
     async def _expire(self, queue: GroupQueue, table: KeyTable, expiration_ms: int) -> None:
         keys, cursor = self._popped.keys, table.cursor

@@ -1,18 +1,18 @@
 """Lets a name of a lite topic continue at another of its messages, by rewriting its row."""
 
 from bisect import bisect_left
+from functools import partial
 from operator import itemgetter
 from typing import Final
 
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
-from ledgermq.broker.delivery.keys.rows import Row, key_of
+from ledgermq.broker.delivery.keys.rows import Row
 from ledgermq.broker.delivery.keys.table import KeyTable
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.remoting.bodies.lite import NameStart
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.message import decode_properties
 
 from .key_reads import place_of
 
@@ -43,6 +43,7 @@ class _Move:
     def __init__(self, broker: RequestContext, queue: GroupQueue, name: str) -> None:
         self._broker, self._queue, self._name = broker, queue, name
         self._keys = broker.popped.keys
+        self._read = partial(broker.lite.parking.read, queue)
         self._place = place_of(broker, queue)
         self._expiration_ms = broker.lite.expiration_ms(queue)
 
@@ -57,15 +58,16 @@ class _Move:
         if start.by == "time":
             skipped = bisect_left(found, start.value, key=itemgetter(1))
         table, own = self._table(), found[skipped:]
-        before = table.rows.get(self._name)
+        before = table.row_of(self._name)
         row = Row(own[0][0], own[-1][0], len(own), own[-1][1]) if own else None
         if before is not None and before.last >= end:  # it has got further messages meanwhile
             row = Row(own[0][0] if own else end, before.last, len(own) + 1, before.stored_ms)
         if table.cursor < end:
             raise self._try_again()
-        if row is not None and before is None and self._keys.room(self._queue) <= 0:
+        if row is not None and self._name not in table.rows and self._keys.room(self._queue) <= 0:
             raise self._no_room()
         if row is not None or before is not None:
+            table.unpark([self._name])
             table.put(self._name, row)
             await self._keys.stored(self._queue, table)
 
@@ -87,15 +89,6 @@ class _Move:
         text = f"too many names have unread messages for {self._queue.group}; see mqadmin doctor"
         return PeerError(ResponseCode.SYSTEM_ERROR, text)
 
-    async def _read(self, offset: int, count: int) -> list[tuple[int, str, int]]:
-        """Return offset, key and store time of the next messages, and cache their hashes."""
-        await budget.pause()
-        stored = await self._broker.delivery.pop_queues.read_from(self._queue[1:], offset, count)
-        keys = [key_of(decode_properties(one.message.properties)) for one in stored]
-        if stored and self._place == place_of(self._broker, self._queue):
-            self._keys.hashes.add(self._place, stored[0].offset, keys)
-        return [(one.offset, key, one.store_ms) for one, key in zip(stored, keys, strict=True)]
-
     async def _scan(self) -> int:
         """Move the cursor to the queue's present end, so that the row can skip messages."""
         queue, keys = self._queue, self._keys
@@ -107,7 +100,8 @@ class _Move:
             if (table := self._table()).cursor != cursor:
                 continue
             following = messages[-1][0] + 1 if messages else end
-            table.scan(messages, following, keys.room(queue), self._expiration_ms)
+            parks = self._broker.lite.parking.rule(queue)
+            table.scan(messages, following, keys.room(queue), self._expiration_ms, parks)
             keys.store(queue, table)
             keys.announce(queue, table)
             if table.cursor < following:

@@ -36,7 +36,7 @@ async def skip_key(
     await broker.popped.ready()
     for queue in queues_of(broker.metadata.topics, group, header.topic):
         table = keys.table(queue)
-        row = table and table.rows.get(key)
+        row = table and table.row_of(key)
         if not (table and row and (stored := await _first(broker, queue, key, row))):
             continue
         is_named = (queue.topic, stored.offset) == (header.topic, header.offset)
@@ -44,10 +44,13 @@ async def skip_key(
             continue
         message_id = _address_to_dead_letters(stored, group, row)
         copies = [stored.message] if await prepare_copy(broker.node, stored.message) else []
-        now = table.rows.get(key)
+        now = table.row_of(key)
         if keys.table(queue) is not table or now is None or now.first > stored.offset:
             raise PeerError(ResponseCode.SYSTEM_ERROR, "the key has moved on by itself meanwhile")
+        was_parked = table.unpark([key])
         table.skip(key, stored.offset + 1, finished=1)
+        if was_parked:
+            table.park([key])
         await keys.stored(queue, table, copies)
         reply = SkipKeyResponse(queue_id=queue.queue_id, offset=stored.offset, msg_id=message_id)
         return response(ResponseCode.SUCCESS, ext=reply.to_ext())

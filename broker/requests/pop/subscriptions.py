@@ -1,7 +1,8 @@
 """Clients of lite consumer groups subscribe to names; see `ledgermq/remoting/bodies/lite.py`."""
 
 from collections.abc import Collection
-from contextlib import ExitStack
+from itertools import islice
+from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
@@ -9,7 +10,6 @@ from ledgermq.broker.delivery.keys.rows import bounded
 from ledgermq.broker.delivery.keys.subscribers import MAX_CLAIMS, Subscriber
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
-from ledgermq.broker.state.attributes import MAX_LITE_QUOTA
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.remoting.bodies.group import (
     LITE_QUOTA,
@@ -17,7 +17,13 @@ from ledgermq.remoting.bodies.group import (
     RESET_AT_REPLACEMENT,
     SubscriptionGroupConfig,
 )
-from ledgermq.remoting.bodies.lite import OVER_QUOTA, NameStart, Subscribed, SubscribeRequest
+from ledgermq.remoting.bodies.lite import (
+    MAX_LITE_QUOTA,
+    OVER_QUOTA,
+    NameStart,
+    Subscribed,
+    SubscribeRequest,
+)
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -26,6 +32,8 @@ from ledgermq.remoting.names import lite_name_problem
 from .key_settings import check_binding, enable, outdated_copy, put_claims
 from .name_start import move_name
 from .rules import check_reader
+
+_CLAIMS_AT_ONCE: Final = 500
 
 
 @serves(RequestCode.SUBSCRIBE_NAMES)
@@ -39,21 +47,46 @@ async def subscribe(
     if not group.has_subscribers:
         return response(ResponseCode.SUCCESS, body=Subscribed(names={}).encode())
     own = _subscriber(broker, body, group)
-    claimed = body.names if body.action == "add" and group.is_exclusive else {}
-    claims = broker.metadata.claims
-    if sum((own.group, name) not in claims for name in claimed) > max(MAX_CLAIMS - len(claims), 0):
-        raise _no_room()
+    claimed = _claimed(broker, body, group, own)
     start, names = _moved(broker, body, group, own)
-    # The pauses outlast the change, or a client that loses a name would take it from its new start.
-    with ExitStack() as pauses:
+    # The pause outlasts the change, or a client that loses a name would take it from its new start.
+    with broker.lite.paused(own.group, [*names, *claimed]):
         for name in names:
             await enable(broker)
             _checked(broker, body)
-            pauses.enter_context(broker.lite.paused(group.group_name, name))
             await move_name(broker, group.group_name, name, start)
-        for some in slices(claimed):
+        for some in slices(claimed, _CLAIMS_AT_ONCE):
             await put_claims(broker, [(own.group, name, own.client_id) for name in some])
         return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
+
+
+def _names(
+    body: SubscribeRequest, group: SubscriptionGroupConfig, own: Subscriber
+) -> dict[str, bool]:
+    """Return the names of a request; a periodic list undoes no change that it may have crossed."""
+    names = own.corrected(body.names, mono_ms()) if body.is_periodic else body.names
+    return names if len(names) <= group.lite_quota else body.names
+
+
+def _has_room_for_claims(broker: RequestContext, own: Subscriber, names: Collection[str]) -> bool:
+    claims = broker.metadata.claims
+    return sum((own.group, n) not in claims for n in names) <= max(MAX_CLAIMS - len(claims), 0)
+
+
+def _claimed(
+    broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig, own: Subscriber
+) -> Collection[str]:
+    """Return the names that a request claims. A list claims only those without an owner."""
+    if not group.is_exclusive or body.action not in {"add", "replace"}:
+        return ()
+    if body.action == "add":
+        if not _has_room_for_claims(broker, own, body.names):
+            raise _no_room()
+        return body.names
+    new = (name for name in _names(body, group, own) if name not in own.names)
+    # One record only: an add of another client could come between two.
+    free = list(islice((n for n in new if broker.lite.is_free(own.group, n)), _CLAIMS_AT_ONCE))
+    return free if _has_room_for_claims(broker, own, free) else ()
 
 
 def _checked(broker: RequestContext, body: SubscribeRequest) -> SubscriptionGroupConfig:
@@ -127,7 +160,11 @@ def _apply(
         if body.action == "restore":  # it must not seem newer than the copy of another proxy
             version = max(body.version, 0)
         claims = broker.metadata.claims if group.is_exclusive else None
-        evicted = lite.subscribers.change(own, body.action, body.names, version, claims)
+        names = _names(body, group, own)
+        if body.action in {"add", "remove"}:
+            changed = names if body.action == "add" else filter(own.listed.__contains__, names)
+            own.changed_ms.update(dict.fromkeys(changed, mono_ms()))
+        evicted = lite.subscribers.change(own, body.action, names, version, claims)
     if body.action == "add":
         has_forgotten = lite.subscribers.forget_lost(own, group.lite_quota)
         # Another client may have claimed a name during the commit.

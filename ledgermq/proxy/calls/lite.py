@@ -11,11 +11,16 @@ from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.bodies.group import LITE_TOPIC, SubscriptionGroupConfig
-from ledgermq.remoting.bodies.lite import OVER_QUOTA, Action, NameStart
+from ledgermq.remoting.bodies.lite import MAX_LITE_QUOTA, OVER_QUOTA, Action, NameStart
 from ledgermq.remoting.codes import ResponseCode
 
-_REMOVE_ALL: Final = 3
-_ACTIONS: Final[dict[int, Action]] = {0: "add", 1: "remove", 2: "replace", _REMOVE_ALL: "replace"}
+_LIST, _REMOVE_ALL = 2, 3
+_ACTIONS: Final[dict[int, Action]] = {
+    0: "add",
+    1: "remove",
+    _LIST: "replace",
+    _REMOVE_ALL: "replace",
+}
 # By `OffsetOption.policy`: continue, the first message, the end.
 _POLICIES: Final = {0: None, 1: NameStart(by="offset"), 2: NameStart(by="tail")}
 
@@ -48,13 +53,19 @@ async def sync_lite_subscription(
     if (action := _ACTIONS.get(request.action)) is None:
         raise Rejection(Code.BAD_REQUEST, f"subscription action {request.action} is unknown")
     check_binding(await metadata.group(group, [topic], caller.left_ms), topic)
+    if len(request.lite_topic_set) > MAX_LITE_QUOTA:  # before the names become objects
+        raise Rejection(Code.TOO_MANY_NAMES, f"{OVER_QUOTA}: a request may have {MAX_LITE_QUOTA}")
     names = [] if request.action == _REMOVE_ALL else request.lite_topic_set[:]
+    if action == "add" and caller.traits.splits_names and {*map(len, names)} == {1}:
+        names = ["".join(names)]
     for name in names:
         check_lite_name(name)
     client, start = await caller.connected_consumer(group), _start(request.offset_option)
     route = await metadata.route(topic, caller.left_ms)
     try:
-        await client.names_in(topic).change(route.brokers, action, names, start, caller.left_ms)
+        await client.names_in(topic).change(
+            route, action, names, start, caller.left_ms, is_periodic=request.action == _LIST
+        )
     except BrokerRefused as e:
         if e.code != ResponseCode.INVALID_PARAMETER:
             raise

@@ -157,6 +157,8 @@ class Consumer(Client):
                 len(receipts),
                 "; ".join(receipt.place() for receipt in receipts[:_MAX_NAMED]),
             )
+        if end is End.SHUTDOWN and self._names:
+            await self._names.leave()
         await self.shared.roster.unregister(self)
 
 

@@ -17,6 +17,7 @@ class Traits(Struct, frozen=True, gc=False):
     Attributes:
         language: a name that brokers know; Java's brokers reject a heartbeat with any other.
         version: the numbers of the version that it reports; empty if it reports none.
+        splits_names: it adds a lite name as the list of its letters.
         has_own_ids: it makes a message id for each send. Others make it with the message, which a
             program may send many times.
         may_share_ids: concurrent sends of one message object can have the same id.
@@ -38,6 +39,7 @@ class Traits(Struct, frozen=True, gc=False):
 
     language: str = "OTHER"
     version: tuple[int, ...] = ()
+    splits_names: bool = False
     has_own_ids: bool = False
     may_share_ids: bool = False
     loses_early_settings: bool = False
@@ -54,7 +56,9 @@ class Traits(Struct, frozen=True, gc=False):
 _JAVA: Final = Traits(
     "JAVA", has_own_ids=True, waits_for_retries=True, prefetches=True, drains_first=True
 )
-_PYTHON: Final = replace(_JAVA, language="PYTHON", may_share_ids=True, splits_fifo_responses=True)
+_PYTHON: Final = replace(
+    _JAVA, language="PYTHON", splits_names=True, may_share_ids=True, splits_fifo_responses=True
+)
 
 # A row holds from its version until the next row of its language. So a new release keeps the
 # workarounds of the last known one, and a client without a version gets those of the oldest.

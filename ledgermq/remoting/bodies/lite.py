@@ -3,19 +3,45 @@
 
 The leader keeps a client's subscriptions in memory. mqproxy or the Python consumer keeps a copy,
 and restores them from it at a new leader. In an exclusive group, the log has the *claim* of each
-name: the client that has added it last. No copy and no list of names gives it to another client.
+name: the client that has added it last. No copy gives it to another client, and a list of names
+does so only when that client has left.
 """
 
-from typing import Final, Literal
+from typing import Final, Literal, Self
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.remoting.headers.base import Int64
+from ledgermq.remoting.response_codes import ResponseCode
 
 from .base import Body
 
 # The error text for a client with too many names starts so.
 OVER_QUOTA: Final = "too many subscriptions"
+# Field of the response to 202 for a lite topic: a consumer group with unfinished messages,
+# `ANY_GROUP` if no group reads its messages yet, or "".
+UNFINISHED_FOR: Final = "lmqUnfinishedFor"
+ANY_GROUP: Final = "*"
+MAX_LITE_QUOTA: Final = 20_000
+# The size of a request with so many names of 64 characters, in JSON or for gRPC.
+MAX_LIST_BYTES: Final = 3 << 19
+# Requests that arrive within this time may have crossed.
+CROSSING_MS: Final = 5000
+# Values of a request beside its names.
+_OTHER_VALUES: Final = 100
 
 Action = Literal["add", "remove", "replace", "restore"]
+
+
+def reorder_problem(topic: str, group: str) -> tuple[str, str]:
+    """Return the problem and the next step for a change of queues; see `UNFINISHED_FOR`."""
+    which = "unread ones" if group == ANY_GROUP else f"those that {group} has not finished"
+    return (
+        f"this change maps names of the lite topic {topic} to other queues, so new messages would"
+        f" overtake {which}",
+        "Stop the producers, and let the consumers finish or skip the rest (mqadmin"
+        " skipAccumulatedMessage). Or create a new topic with the queues that you need",
+    )
 
 
 class NameStart(Body):
@@ -38,6 +64,7 @@ class SubscribeRequest(Body):
         names: False, with "restore": another client has taken the name.
         version: that of the copy. The response is code 25 if the leader needs a "restore" first.
         start: with "add"; None: the names continue where the consumer group is.
+        is_periodic: with "replace": the list may be older than the latest adds and removals.
     """
 
     consumer_group: str = ""
@@ -47,6 +74,17 @@ class SubscribeRequest(Body):
     names: dict[str, bool] = {}
     version: Int64 = 0
     start: NameStart | None = None
+    is_periodic: bool = False
+
+    @classmethod
+    @override
+    def decode(cls, body: bytes) -> Self:
+        if len(body) > MAX_LIST_BYTES or body.count(b",") > MAX_LITE_QUOTA + _OTHER_VALUES:
+            limits = f"{MAX_LITE_QUOTA} names and {MAX_LIST_BYTES} bytes"
+            raise PeerError(
+                ResponseCode.INVALID_PARAMETER, f"{OVER_QUOTA}: a request may have {limits}"
+            )
+        return super().decode(body)
 
 
 class Subscribed(Body):

@@ -10,7 +10,7 @@ import pytest
 from ledgermq import Admin, SimpleConsumer
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.delivery.keys import leases
-from ledgermq.broker.requests.pop import lite_groups, name_start, subscriptions
+from ledgermq.broker.requests.pop import lite_groups, name_parking, name_start, subscriptions
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.errors import BrokerRefused, InvalidArgument
@@ -231,6 +231,7 @@ async def test_neither_lost_names_nor_a_lower_quota_stop_a_subscriber(tmp_path: 
 
 @pytest.mark.thorough
 async def test_idle_names_expire_and_make_room(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(name_parking, "MAX_PARKED", 0)
     monkeypatch.setattr(leases, "MAX_ROWS", 2)
     async with opened(tmp_path) as chat, chat.consumer("c") as consumer:
         await chat.send("a1 b1")
@@ -252,6 +253,7 @@ async def test_idle_names_expire_and_make_room(tmp_path: Path, monkeypatch) -> N
 
 @pytest.mark.thorough
 async def test_a_message_behind_the_limit_keeps_its_name(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(name_parking, "MAX_PARKED", 0)
     monkeypatch.setattr(leases, "MAX_ROWS", 2)
     async with opened(tmp_path) as chat, chat.consumer("c") as consumer:
         await chat.send("a1 b1 c1")
@@ -282,6 +284,9 @@ async def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
         assert "cannot read U" in ((await chat.pop("", topic="U")).remark or "")
         with pytest.raises(BrokerRefused, match="U is no lite topic"):
             await SimpleConsumer("G2", "U", chat.where, keys=["a"]).start()
+        for body in (b"," * 30_000, b"x" * (2 << 20)):  # no JSON, so nothing has decoded it
+            refused = await chat.ask(request(RequestCode.SUBSCRIBE_NAMES, body=body), 29)
+            assert "a request may have 20000 names" in (refused.remark or "")
         plan = LayoutPlan(topic="T", queues={"any": 4}).encode()
         refused = await chat.ask(request(RequestCode.PREPARE_LAYOUT, body=plan), 29)
         assert "is a lite topic" in (refused.remark or "")

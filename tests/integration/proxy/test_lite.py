@@ -6,12 +6,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from ledgermq.broker.delivery.keys import subscribers
 from ledgermq.proxy.schema import pb
+from tests.support import until
 from tests.support.requests import group_request
 from tests.unit.proxy.endpoint import Endpoint, message
 
 OK, LITE, LITE_PUSH = 20000, 5, 5
-ADD, REMOVE, REPLACE = 0, 1, 2
+ADD, REMOVE, REPLACE, REMOVE_ALL = range(4)
 T, G = {"name": "T"}, {"name": "GT"}
 
 
@@ -26,6 +28,7 @@ async def opened(folder, attributes: str = "") -> AsyncIterator[Endpoint]:
 
 async def sync(endpoint: Endpoint, action: int, *names: str, **more) -> int:
     fields = {"action": action, "topic": T, "group": G, "lite_topic_set": names} | more
+    fields.setdefault("headers", {"x-mq-language": "JAVA"})
     return (await endpoint.ask("SyncLiteSubscription", **fields)).status.code
 
 
@@ -76,7 +79,6 @@ async def test_an_evicted_client_is_told_and_does_not_regain_its_name(tmp_path):
             held = asyncio.ensure_future(received(endpoint, wait_ms=9000))
             await sync(endpoint, ADD, "a", client="c2")
             assert (await stream.command()).notify_unsubscribe_lite_command.lite_topic == "a"
-            await sync(endpoint, REMOVE, "a", client="c2")
             await sync(endpoint, REPLACE, "a", "b")
             assert (await stream.command()).notify_unsubscribe_lite_command.lite_topic == "a"
             await send(endpoint, "a1 b1")
@@ -112,3 +114,62 @@ async def test_errors_have_the_codes_that_clients_know(tmp_path):
         assert await sync(endpoint, ADD, "a", group={"name": "GU"}) == 40003
         assert await sync(endpoint, ADD, "a", offset_option={"offset": -1}) == 40000
         assert await sync(endpoint, 7) == 40000
+
+
+async def names_at_leader(endpoint: Endpoint, client: str = "c1") -> set[str]:
+    return (await endpoint.group.leader()).requests.lite.subscribers.all["GT", client].names
+
+
+async def test_the_letters_of_the_python_client_are_one_name(tmp_path):
+    python = {"headers": {"x-mq-language": "PYTHON", "x-mq-client-version": "5.1.2"}}
+    async with opened(tmp_path) as endpoint:
+        for names in ("17", "session-11", "x", ["whole"]):
+            assert await sync(endpoint, ADD, *names, **python) == OK
+        assert await sync(endpoint, REPLACE, "1", "7", client="c2", **python) == OK
+        assert await names_at_leader(endpoint) == {"17", "session-11", "x", "whole"}
+        assert await names_at_leader(endpoint, "c2") == {"1", "7"}
+
+
+@pytest.mark.thorough
+async def test_a_periodic_list_undoes_no_change_that_it_has_crossed(tmp_path, monkeypatch):
+    async with opened(tmp_path) as endpoint, endpoint.other_proxy() as other:
+        await sync(endpoint, REPLACE, "kept", "removed", "omitted")
+        await sync(endpoint, ADD, "added")
+        await sync(endpoint, REMOVE, "removed")
+        await sync(other, REPLACE, "kept", "removed")
+        assert await names_at_leader(endpoint) == {"kept", "added"}
+        await sync(endpoint, REMOVE_ALL)
+        assert await names_at_leader(endpoint) == set()
+        monkeypatch.setattr(subscribers, "CROSSING_MS", 0)
+        await sync(endpoint, REPLACE, "removed")
+        assert await names_at_leader(endpoint) == {"removed"}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("owner", ["unsubscribes", "shuts down"])
+async def test_a_list_regains_a_name_when_its_owner_has_left(tmp_path, owner):
+    async with opened(tmp_path, "+lite.sub.model=Exclusive") as endpoint:
+        await sync(endpoint, ADD, "session")
+        await asyncio.gather(
+            sync(endpoint, ADD, "session", client="c2"), sync(endpoint, REPLACE, "session")
+        )
+        await sync(endpoint, REPLACE, "session")
+        owned = await names_at_leader(endpoint, "c2")
+        assert owned == {"session"}
+        if owner == "unsubscribes":
+            await sync(endpoint, REMOVE, "session", client="c2")
+        else:
+            await endpoint.ask("NotifyClientTermination", group=G, client="c2")
+        await until(lambda: not owned)
+        await sync(endpoint, REPLACE, "session")
+        assert await names_at_leader(endpoint) == {"session"}
+        assert (await endpoint.group.leader()).metadata.claims == {("GT", "session"): "c1"}
+
+
+@pytest.mark.thorough
+async def test_the_largest_quota_fits_into_a_list(tmp_path):
+    names = [f"{number:064}" for number in range(20_000)]
+    async with opened(tmp_path, "+lite.sub.client.quota=20000") as endpoint:
+        assert await sync(endpoint, REPLACE, *names) == OK
+        assert await names_at_leader(endpoint) == set(names)
+        assert await sync(endpoint, REPLACE, *names, "more") == 42902

@@ -7,9 +7,10 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from ledgermq.broker.delivery import pop_notes, popped
-from ledgermq.broker.delivery.keys import hashes, leases
-from ledgermq.broker.requests.pop import by_key
+from ledgermq.broker.delivery.keys import hashes, journal, leases, parked
+from ledgermq.broker.requests.pop import by_key, lite_groups, name_parking
 from ledgermq.client.consumer.pop_handle import count_deliveries, decode_popped
+from ledgermq.remoting.bodies.lite import SubscribeRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse, RenewLeasesRequest
@@ -24,13 +25,14 @@ from . import name_traffic
 from .client import Client
 from .key_rules import GROUP, QUEUES, TOPIC, KeyRules, Lease
 from .marks import Mark
-from .run_settings import has_push_consumer
+from .run_settings import has_names, has_push_consumer
 
 if TYPE_CHECKING:
     from .group import Group
 
 # No consumer finishes a message of this key until the end of the run.
 _STUCK = "k0"
+_NAMES = [f"k{number}" for number in range(20)]
 _INVISIBLE_MS = (500, 2000, 2000, 6000)
 # Clocks drift, so a lease may be shorter by this.
 _DRIFT_MS = 400
@@ -49,6 +51,11 @@ def small_limits(seed: int) -> Iterator[tuple[object, str, int]]:
         yield hashes, "_MASK", 1
     if _has_few_rows(seed):
         yield leases, "MAX_ROWS", 3
+    if has_names(seed):
+        yield from ((leases, "CROWDED", 0), (journal, "_OLD_WEIGHT", 100))
+        yield from ((parked, "_BUCKETS", 4), (parked, "_STEP_BYTES", 80))
+        yield from ((name_parking, "_MAX_UNSCANNED", 2), (name_parking, "_SLICE", 8))
+        yield lite_groups, "_SWEEP_S", 1
 
 
 class KeyTraffic:
@@ -67,13 +74,16 @@ class KeyTraffic:
     async def set_up(self) -> None:
         """Create the topics and the consumer groups."""
         own = topic_request(TOPIC, QUEUES), group_request(GROUP, "+order.by=key")
+        if has_names(self._group.seed):
+            lite = topic_request(TOPIC, QUEUES, attributes="+message.type=LITE")
+            own = lite, group_request(GROUP, f"+lite.bind.topic={TOPIC}")
         for command in (*own, *name_traffic.SET_UP):
             while (await self._ask(command)).code != ResponseCode.SUCCESS:
                 continue
 
     def tasks(self) -> list[Coroutine[Any, Any, None]]:
         """Return the work of the clients."""
-        consumers = [self._consume(holder) for holder in ("", "", "c1:")]
+        consumers = [self._consume(*each) for each in enumerate(("", "", "c1:"))]
         subscribers = name_traffic.replace_subscribers(self._client, self._rng)
         return [self._produce(), self._watch(), self._reset(), subscribers, *consumers]
 
@@ -127,7 +137,7 @@ class KeyTraffic:
             if reply.code == ResponseCode.SUCCESS:
                 self._rules.reset(asked_us)
 
-    async def _consume(self, holder: str) -> None:
+    async def _consume(self, number: int, holder: str) -> None:
         """`holder`: it may be a push consumer, with this name."""
         is_push = bool(holder) and has_push_consumer(self._group.seed)
         for attempt in count():
@@ -144,6 +154,9 @@ class KeyTraffic:
                 attempt_id=f"{holder}{attempt}" if is_push else "",
                 lmq_renewable=is_push or None,
             )
+            if has_names(self._group.seed):
+                header.lmq_subscriber = f"subscriber-{number}"
+                await self._subscribe(header.lmq_subscriber, attempt)
             asked_us = self._group.world.now_us
             reply = await self._client.call(RequestCode.POP_MESSAGE, header.to_ext())
             if reply.code == ResponseCode.SUCCESS:
@@ -155,6 +168,13 @@ class KeyTraffic:
                 if is_push and not self._is_calm and self._rng.random() < 0.5:
                     await self._renew(holder, found, pop_ms, invisible_ms)
                 await asyncio.gather(*(self._process(lease, pop_ms) for lease in found))
+
+    async def _subscribe(self, client_id: str, version: int) -> None:
+        """Take a few names, so that the others are parked; at the end, all."""
+        names = _NAMES if self._is_calm else self._rng.sample(_NAMES, 4)
+        body = SubscribeRequest(consumer_group=GROUP, topic=TOPIC, client_id=client_id)
+        body.names, body.version = dict.fromkeys(names, True), version
+        await self._client.call(RequestCode.SUBSCRIBE_NAMES, {}, body.encode())
 
     async def _renew(self, holder: str, held: list[Lease], pop_ms: int, first_ms: int) -> None:
         """Renew the leases of a pop, or only those in progress, and keep them for a while."""

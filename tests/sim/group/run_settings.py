@@ -106,6 +106,11 @@ def has_push_consumer(seed: int) -> bool:
     return seed // 64 % 2 == 1
 
 
+def has_names(seed: int) -> bool:
+    """Return whether the keys of a run are names, whose subscribers come and go."""
+    return has_keys(seed) and seed // 512 % 2 == 1 and seed not in _BEFORE_SWITCHES
+
+
 def has_retries(seed: int) -> bool:
     """Return whether producers repeat their sends: in half of the runs with clients."""
     return has_clients(seed) and seed // 256 % 2 == 1 and seed not in _BEFORE_RETRIES
