@@ -1,14 +1,21 @@
-"""Warns of a topic change that maps keys to other queues, which breaks their order."""
+"""Warns of a topic change that maps keys to other queues, which breaks their order.
+
+A lite topic has no cuts that could keep the order, so there such a change is refused.
+"""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from ledgermq.client.errors import ClientError
+from ledgermq.client.errors import AdminError, ClientError
+from ledgermq.remoting.bodies.lite import ANY_GROUP, UNFINISHED_FOR, reorder_problem
 from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import DLQ_PREFIX, PERM_WRITE, RETRY_PREFIX
 
-from .session import Session
+from .session import Session, readable_address
 from .topics import topic_config, topic_offsets
 
 
@@ -44,16 +51,51 @@ async def would_reorder(session: Session, topic: str, queues: Mapping[str, int])
     Args:
         topic: the topic's name.
         queues: address of a leader -> its number of writable queues after the change.
+
+    Raises:
+        AdminError: it would reorder unfinished messages of a lite topic.
     """
     if topic.startswith((RETRY_PREFIX, DLQ_PREFIX)):
         return False
-    # The topic is new, or a server fails; then the change reports that itself.
-    with suppress(ClientError):
+    try:
         route = await session.route(topic)
         total = sum(writable_queues(q.write_queue_nums, q.perm) for q in route.queue_datas)
         changes = [QueueChange(await topic_config(session, a, topic), n) for a, n in queues.items()]
-        return moves_keys(total, changes) and await _holds_messages(session, topic)
+        is_moved = moves_keys(total, changes)
+        # A new broker group also moves the names of a topic that is closed for now.
+        is_spread = any(count and not before for before, count in changes)
+        is_lite = (is_moved or is_spread) and await _is_lite(session, topic, route, changes)
+    except ClientError:
+        return False  # the topic is new, or a server fails; then the change reports that itself
+    if not is_lite:
+        return is_moved and await _holds_messages(session, topic)
+    await _check_finished(session, topic, route)
     return False
+
+
+async def _is_lite(
+    session: Session, topic: str, route: TopicRouteData, changes: Sequence[QueueChange]
+) -> bool:
+    known = next((before for before, _ in changes if before), None)
+    for address in filter(None, map(readable_address, route.broker_datas)):
+        with suppress(ClientError):
+            known = known or await topic_config(session, address, topic)
+    return known is not None and known.is_lite
+
+
+async def _check_finished(session: Session, topic: str, route: TopicRouteData) -> None:
+    """Ask all broker groups of a lite topic: a change at one moves the names of the others."""
+    if route.lmq_absent:
+        down = ", ".join(sorted(route.lmq_absent))
+        problem = f"{down} is down, and may have unfinished messages of the lite topic {topic}"
+        raise AdminError(problem, "Start it before you change the topic's queues")
+    code, header = RequestCode.GET_TOPIC_STATS_INFO, TopicRequest(topic=topic)
+    for address in (await session.leaders_of(topic)).values():
+        group = (await session.call_broker(address, code, header)).field(UNFINISHED_FOR)
+        if group is None and await _holds_messages(session, topic):  # a leader of 0.4.0
+            group = ANY_GROUP
+        if group:
+            raise AdminError(*reorder_problem(topic, group))
 
 
 async def _holds_messages(session: Session, topic: str) -> bool:

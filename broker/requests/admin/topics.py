@@ -10,13 +10,14 @@ from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.requests.pop.key_settings import check_topic
+from ledgermq.broker.requests.pop.key_settings import check_topic, unfinished_for
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
 from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.parts.topics import TimedTopicPut
 from ledgermq.remoting.bodies.layout import parse_layout
+from ledgermq.remoting.bodies.lite import UNFINISHED_FOR
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     MESSAGE_TYPE,
@@ -255,7 +256,10 @@ async def topic_stats(
         table.offset_table[queue] = await _queue_stats(broker.reader, queue)
         await budget.pause()
     standard = command.reads_quoted_queue_keys
-    return await connection.answer_parts(table.encode_parts(standard=standard))
+    reply = await connection.answer_parts(table.encode_parts(standard=standard))
+    if topic.is_lite:
+        reply.ext[UNFINISHED_FOR] = unfinished_for(broker, topic)
+    return reply
 
 
 @serves(RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)

@@ -34,7 +34,7 @@ def _reordering_field(ask: Ask) -> Field:
 
 async def _check_order(ask: Ask, name: str, queues: Mapping[str, int]) -> None:
     """Reject a change that would reorder keys, if the form asks for that; see `would_reorder`."""
-    if ask.value("reordering") == "stop" and await would_reorder(ask.session, name, queues):
+    if await would_reorder(ask.session, name, queues) and ask.value("reordering") == "stop":
         raise AdminError(ask.t("would_reorder", name=name), ask.t("would_reorder_next", name=name))
 
 
