@@ -302,7 +302,7 @@ class BrokerApp:
         No acknowledged message is lost.
         """
         if not self.failed.done() and isinstance(self.engine, GroupEngine):
-            languages = self.clients.producer_languages
+            languages = partial(self.clients.producer_languages, lambda c: not c.follows_leader)
             await LeadershipTransfer(
                 self.node, self.log, self.gate, self.registrar, languages
             ).run()

@@ -5,6 +5,11 @@ import shlex
 from ledgermq.base.errors import CallerError, LedgerMQError, PeerError
 from ledgermq.remoting.codes import ResponseCode
 
+RELAY_ADVICE = (
+    "Behind NAT or a tunnel, use a relay (mqproxy --remoting-port) as the name server, and forward"
+    " its port of each broker group"
+)
+
 
 class ClientError(LedgerMQError):
     """Base class of the client's errors.
@@ -91,7 +96,7 @@ class NoLeader(ClientError):
             f"See which brokers run: mqadmin clusterList {option};"
             " a group needs a majority of its nodes to have a leader (BID 0), and their disks must"
             " not be full. If a leader runs, this machine may not reach its address (brokerIP1):"
-            f" run mqadmin doctor {option} here",
+            f" run mqadmin doctor {option} here. {RELAY_ADVICE}",
         )
         self.topic = topic
 

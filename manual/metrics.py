@@ -20,7 +20,9 @@ def collect() -> dict[str, str]:
     calls.record("SendMessage", 0, 0, 0)
     with tempfile.TemporaryDirectory() as folder, using(MemoryStore()):
         found = asyncio.run(_of_cluster(Path(folder)))
-    return found | {"proxy": _rows(proxy.figures_of("", "", calls, ["python"], 1))}
+    figures = proxy.figures_of("", "", calls, ["python"], 1)
+    proxy.RelayCounts(leaders={"": True}).add_to(figures)
+    return found | {"proxy": _rows(figures)}
 
 
 async def _of_cluster(folder: Path) -> dict[str, str]:

@@ -45,8 +45,8 @@ nav:
   - Guides:
       - Programs: [python.md, celery.md, clients.md, keys.md, leases.md, chaos.md]
       - Clusters:
-          [deploy.md, containers.md, security.md, failover.md, operate.md, scale.md, archive.md,
-           site-loss.md, migrate.md, troubleshooting.md]
+          [deploy.md, containers.md, security.md, failover.md, relay.md, operate.md, scale.md,
+           archive.md, site-loss.md, migrate.md, troubleshooting.md]
   - Concepts: [concepts.md, guarantees.md, performance.md]
   - Reference:
       [reference/commands.md, reference/python-api.md, config.md, reference/environment.md,

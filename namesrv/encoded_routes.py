@@ -12,12 +12,12 @@ from functools import partial
 
 from ledgermq.base import budget
 from ledgermq.base.single_flight import SingleFlight
-from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.bodies.route import ALIAS_SIGN, TopicRouteData
 from ledgermq.remoting.names import LEADER_ID, PERM_WRITE
 
 from .group_addresses import use_group_addresses
 from .route_table import RouteTable
-from .write_aliases import ALIAS_SIGN, add_aliases
+from .write_aliases import add_aliases
 
 MAX_BYTES = 64 << 20
 

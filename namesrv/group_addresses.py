@@ -8,10 +8,8 @@ every id of a broker name. Producers send them only to id 0 of each name, so eac
 
 from collections.abc import Callable, Mapping
 
-from ledgermq.remoting.bodies.route import BrokerData, TopicRouteData
+from ledgermq.remoting.bodies.route import ALIAS_SIGN, BrokerData, TopicRouteData
 from ledgermq.remoting.names import LEADER_ID
-
-from .write_aliases import ALIAS_SIGN
 
 # A group address, and the addresses of the registered nodes by node id.
 GroupAddresses = tuple[str, Mapping[str, str]]

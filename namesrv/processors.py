@@ -13,6 +13,7 @@ from functools import partial
 from ledgermq.base.checksum import crc32
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.addresses import split_address
+from ledgermq.remoting.acl.relayed import accept_relay
 from ledgermq.remoting.bodies.registration import DataVersion, RegisterBrokerBody
 from ledgermq.remoting.bodies.route import (
     ALIAS_LANGUAGES,
@@ -58,6 +59,7 @@ def register(registry: ProcessorRegistry, server: NameServer) -> None:
     registry.add(RequestCode.REGISTER_BROKER, partial(register_broker, server))
     registry.add(RequestCode.UNREGISTER_BROKER, partial(unregister_broker, server))
     registry.add(RequestCode.CHECK_STORE, partial(store_requests.check_store, server))
+    registry.add(RequestCode.RELAY_HELLO, relay_hello)
     add(RequestCode.CHOOSE_SIDE, store_requests.choose_side)
     add(RequestCode.QUERY_DATA_VERSION, query_data_version)
     add(RequestCode.BROKER_HEARTBEAT, broker_heartbeat)
@@ -80,6 +82,12 @@ def register(registry: ProcessorRegistry, server: NameServer) -> None:
     add(RequestCode.DELETE_KV_CONFIG, delete_kv)
     add(RequestCode.GET_NAMESRV_CONFIG, get_config)
     add(RequestCode.UPDATE_NAMESRV_CONFIG, update_config)
+
+
+def relay_hello(connection: Connection, command: RemotingCommand) -> RemotingCommand:
+    """77070: take the rights of its address from a relay's connection."""
+    accept_relay(connection, command)
+    return response(ResponseCode.SUCCESS)
 
 
 # --- brokers --------------------------------------------------------------------------------------

@@ -19,11 +19,9 @@ group several times, and each alias once.
 
 from collections.abc import Callable, Mapping, Sequence
 
-from ledgermq.remoting.bodies.route import BrokerData, QueueData, TopicRouteData
+from ledgermq.remoting.bodies.route import ALIAS_SIGN, BrokerData, QueueData, TopicRouteData
 from ledgermq.remoting.names import DEFAULT_TOPIC, PERM_WRITE
 
-# Between the name of the group and a number; no topic has it in its name.
-ALIAS_SIGN = "@"
 # Number of sends that go to the group itself for each send to one of its aliases.
 _DIRECT = 6
 # A topic in more groups has no aliases: a failed send goes to another group, and the route would be

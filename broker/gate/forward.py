@@ -189,7 +189,7 @@ class Gate:
 
         The handlers of `wrap` get the others, and all sends that must wait.
         """
-        if self._held or self._node.service.refuses:
+        if self._held or self._node.service.refuses or connection.follows_leader:
             return at
         link, room = self._link_with_room(), self._room()
         if link is None or room <= 0:
@@ -267,6 +267,10 @@ class Gate:
     def _pass_on(self, held: _Held) -> None:
         if self._node.service.refuses:
             self._turn_away(held)
+            return
+        if _is_relayed(held) and self._node.leader_address is not None:
+            # A forwarded copy could reach the leader after the relay's own repeat.
+            _refuse(held, None)
             return
         link = self._link() if held.command.field(HOP_FIELD) is None else None
         if link is None:
@@ -458,7 +462,7 @@ class Gate:
             needs_reset = held.repeated
         else:
             needs_reset = held.command.version <= _LAST_WITHOUT_GO_AWAY
-        if is_send and needs_reset:
+        if is_send and needs_reset and not _is_relayed(held):
             self._unanswered.add(held.connection)
             return
         self._refused_ms = mono_ms()
@@ -555,14 +559,20 @@ def _serve_here(held: _Held) -> None:
     held.connection.serve(held.command, held.handler)
 
 
-def _is_abandoned(held: _Held) -> bool:
-    """Whether a follower forwarded this send, and has lost the connection since.
+def _is_relayed(held: _Held) -> bool:
+    """Whether a relay repeats this request at the leader."""
+    return held.connection.follows_leader and not held.command.is_oneway
 
-    The follower or its client then repeats the send at another leader. Storing it here later would
+
+def _is_abandoned(held: _Held) -> bool:
+    """Whether a follower or a relay passed this send on, and has lost the connection since.
+
+    The sender or its client then repeats the send at another leader. Storing it here later would
     only create a duplicate, which may even arrive after the message was recalled.
     """
     command = held.command
-    is_forwarded_send = command.code in _SEND_CODES and command.field(HOP_FIELD) is not None
+    is_passed_on = command.field(HOP_FIELD) is not None or held.connection.follows_leader
+    is_forwarded_send = command.code in _SEND_CODES and is_passed_on
     return held.connection.closed and is_forwarded_send and not command.is_oneway
 
 

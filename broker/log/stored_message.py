@@ -19,12 +19,12 @@ from ledgermq.remoting.message import (
     peek_record,
 )
 from ledgermq.remoting.message.record import RecordPeek
+from ledgermq.remoting.message.store_host import store_host_span
 
 # Offsets within a record, see upstream/message-format.md §1.
 _FLAG = struct.Struct(">i")
 _FLAG_AT = 16
 _SYS_FLAG_AT = 36
-_SIZE_AND_SYS_FLAG = struct.Struct(">i32xi")
 _BORN_TIME = struct.Struct(">q")
 _BORN_TIME_AT = 40
 _BORN_HOST_AT = 48
@@ -148,25 +148,8 @@ def offset_id(record: bytes) -> str:
 
 
 def _store_host(record: bytes, peek: RecordPeek) -> bytes:
-    begin, end = _store_host_span(peek.sys_flag)
+    begin, end = store_host_span(peek.sys_flag)
     return record[begin:end]
-
-
-def _store_host_span(sys_flag: int) -> tuple[int, int]:
-    begin = _BORN_HOST_AT + _host_bytes(sys_flag & SysFlag.BORN_HOST_V6) + _STORE_TIME_BYTES
-    return begin, begin + _host_bytes(sys_flag & SysFlag.STORE_HOST_V6)
-
-
-def with_store_host(records: bytes, host: bytes) -> bytes:
-    """Return verified records with another packed store host, where the IP version is the same."""
-    changed, at = bytearray(records), 0
-    while at < len(records):
-        size, sys_flag = _SIZE_AND_SYS_FLAG.unpack_from(records, at)
-        begin, end = _store_host_span(sys_flag)
-        if end - begin == len(host):
-            changed[at + begin : at + end] = host
-        at += size
-    return bytes(changed)
 
 
 def readdressed(record: bytes, topic: str, queue_id: int, more: Mapping[str, str]) -> bytes:

@@ -252,10 +252,10 @@ class ClientTable(Generic[C]):
         """Members of every producer group, by group."""
         return {group: self.producers(group) for group in self._producers}
 
-    def producer_languages(self) -> set[str]:
-        """The languages of the connected producers."""
-        members = (member for group in self._producers.values() for member in group.values())
-        return {*self.senders.values(), *(member.language for member in members)}
+    def producer_languages(self, counts: Callable[[C], bool]) -> set[str]:
+        """The languages of the producers on the connections that count."""
+        members = ((c, m.language) for group in self._producers.values() for c, m in group.items())
+        return {language for c, language in (*self.senders.items(), *members) if counts(c)}
 
     def producer_connections(self, group: str) -> list[C]:
         """Connections of a producer group's members."""

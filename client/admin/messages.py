@@ -92,15 +92,18 @@ async def by_offset_id(session: Session, offset_id: str) -> list[MessageExt]:
     except PeerError:
         return []
     address = join_address(known.ip, known.port)
-    groups = (await session.cluster_info()).broker_addr_table.values()
-    owners = [group for group in groups if address in group.broker_addrs.values()]
+    info = await session.cluster_info()
+    groups, relayed = info.broker_addr_table.values(), info.lmq_relay_addresses or {}
+    owners = [
+        g for g in groups if address in (*g.broker_addrs.values(), relayed.get(g.broker_name))
+    ]
     outcomes: list[MessageExt | LedgerMQError | None] = []
     for asked in (owners, [group for group in groups if group not in owners]):
         outcomes += await asyncio.gather(*(_ask_group(session, g, known.offset) for g in asked))
         for found in outcomes:
             if isinstance(found, MessageExt) and found.offset_msg_id == offset_id.upper():
                 return [found]
-    # A C++ consumer's id names the node that has served the message.
+    # A C++ consumer's id names the node that has served the message; other ids may name a relay.
     if owners and isinstance(outcomes[0], MessageExt):
         return [outcomes[0]]
     for problem in outcomes[: len(owners)] or outcomes:

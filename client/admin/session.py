@@ -20,7 +20,13 @@ from ledgermq.base.errors import (
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.connection.shared_connections import SharedConnections
-from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, TopicNotFound
+from ledgermq.client.errors import (
+    RELAY_ADVICE,
+    AdminError,
+    BrokerRefused,
+    ClientError,
+    TopicNotFound,
+)
 from ledgermq.client.routing.no_group import why_no_leader
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.base import Body
@@ -36,6 +42,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode, Where
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.namesrv import RouteRequest, TopicsByClusterRequest
+from ledgermq.remoting.headers.relay import NODE_FIELD, RELAY_FIELD, SENT_FIELD
 from ledgermq.remoting.hedged_requests import ask_in_turn
 from ledgermq.remoting.response_codes import NOT_LEADER
 
@@ -49,6 +56,7 @@ _PAUSE_MS = 100
 _FOR_LEADERS = frozenset(
     code for code in RequestCode if code.row.where & (Where.LEADER | Where.LEADER_WITHOUT_LEASE)
 )
+_FOR_NAME_SERVERS = frozenset(code for code in RequestCode if code.row.where is Where.NAME_SERVER)
 _STATUS_MS = 1000
 
 T = TypeVar("T")
@@ -97,6 +105,8 @@ class Session:
         self._room = asyncio.Semaphore(_MAX_CONCURRENT_REQUESTS)
         # The follower that gets the requests for each unreachable leader.
         self._stand_ins: dict[str, str] = {}
+        # The name servers that are relays; they also carry the requests for brokers.
+        self._relays: set[str] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -309,10 +319,10 @@ class Session:
             ConnectError, ConnectionLostError, RequestTimeoutError: no reply.
         """
         if code not in _FOR_LEADERS:
-            return await self._request(address, _command(code, header, body), timeout_ms)
+            return await self._ask_node(address, _command(code, header, body), timeout_ms)
         if (follower := self._stand_ins.get(address)) is None:
             try:
-                return await self._request(address, _command(code, header, body), timeout_ms)
+                return await self._ask_node(address, _command(code, header, body), timeout_ms)
             except ConnectError:
                 if (follower := await self._follower_of(address)) is None:
                     raise
@@ -322,6 +332,25 @@ class Session:
         except Unreachable:
             self._stand_ins.pop(address, None)
             raise
+
+    async def _ask_node(
+        self, address: str, command: RemotingCommand, timeout_ms: int | None
+    ) -> RemotingCommand:
+        """Ask a broker. A command that names one has not yet learned of a relay."""
+        may_have_relay = bool(self._name_servers) and not (
+            self._relays or self._client.peek(self.name_server)
+        )
+        try:
+            return await self._request(address, command, timeout_ms)
+        except ConnectError:
+            if not may_have_relay:
+                raise
+            with suppress(LedgerMQError):
+                probe = request(RequestCode.GET_BROKER_CLUSTER_INFO)
+                await self._request(self.name_server, probe, _STATUS_MS)
+            if not self._relays:
+                raise
+        return await self._request(address, command, timeout_ms)
 
     async def _follower_of(self, leader: str) -> str | None:
         """Return a node that reports that it follows this leader; a slave never does."""
@@ -357,10 +386,10 @@ class Session:
             answer = await self.ask_broker(address, code, header, body)
             return answer if answer.code in accept else require_success(answer)
         except Unreachable as e:
-            raise AdminError(
-                f"the broker {address} does not respond: {e}",
-                f"See which brokers run: mqadmin clusterList -n {self.name_server}",
-            ) from e
+            advice = f"See which brokers run: mqadmin clusterList -n {self.name_server}"
+            if isinstance(e, ConnectError) and not self._relays:
+                advice += f". If it runs, this machine cannot reach its brokerIP1. {RELAY_ADVICE}"
+            raise AdminError(f"the broker {address} does not respond: {e}", advice) from e
         except PeerError as e:
             if e.remark.startswith(NOT_LEADER):
                 raise AdminError(
@@ -387,8 +416,21 @@ class Session:
     async def _request(
         self, address: str, command: RemotingCommand, timeout_ms: int | None = None
     ) -> RemotingCommand:
+        is_broker = address not in self._name_servers
+        relay = self.name_server if is_broker and self._relays else address
+        is_relayed = relay in self._relays
+        if is_relayed and (is_broker or command.code in _FOR_NAME_SERVERS):
+            command.ext[NODE_FIELD] = address if is_broker else ""
         async with self._room:
-            return await self._client.request(address, command, timeout_ms or self.timeout_ms)
+            dialled = relay if is_relayed else address
+            reply = await self._client.request(dialled, command, timeout_ms or self.timeout_ms)
+        if not (is_relayed or is_broker) and reply.field(RELAY_FIELD):
+            self._relays.add(address)
+            return await self._request(address, command, timeout_ms)
+        if sent := reply.field(SENT_FIELD):
+            error = ConnectionLostError if sent == "true" else ConnectError
+            raise error(address, reply.remark or "")
+        return reply
 
     def local_ip(self) -> bytes:
         """Return the local IP of the connection to the name server: 4 or 16 bytes."""

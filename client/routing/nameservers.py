@@ -24,6 +24,7 @@ from ledgermq.client.errors import (
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.namesrv import RouteRequest
+from ledgermq.remoting.headers.relay import DIALLED_FIELD, RELAY_FIELD
 from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
 
 from .no_group import why_no_leader
@@ -111,6 +112,7 @@ class NameServers:
             self._use(DEFAULT_ADDRESS, unset)
             self.read_environment()
         self._silent_until_ms: dict[str, int] = {}
+        self._relays: set[str] = set()
         # A random first server spreads the clients over the name servers.
         self._current = random.randrange(1 << 16)
 
@@ -230,8 +232,14 @@ class NameServers:
         return TopicNotFound(missing.topic, *cause) if cause else missing
 
     async def _ask(self, address: str, ext: dict[str, str], timeout_ms: int) -> RemotingCommand:
-        command = request(RequestCode.GET_ROUTEINFO_BY_TOPIC, ext)
+        # A relay cannot see a port that was changed on the way to it.
+        dialled = {DIALLED_FIELD: address} if address in self._relays else {}
+        command = request(RequestCode.GET_ROUTEINFO_BY_TOPIC, ext | dialled)
+        deadline_ms = mono_ms() + timeout_ms
         reply = await self._transport.request(address, command, timeout_ms)
+        if not dialled and reply.field(RELAY_FIELD):
+            self._relays.add(address)
+            return await self._ask(address, ext, max(deadline_ms - mono_ms(), 1))
         if reply.code not in {ResponseCode.SUCCESS, ResponseCode.TOPIC_NOT_EXIST}:
             raise BrokerRefused(address, reply.code, reply.remark)
         return reply

@@ -152,8 +152,9 @@ def _show_cluster(settings: Settings) -> None:
     address = settings.name_server
     mqadmin.main(["clusterList", "-n", address], standalone_mode=False)
     grpc = f"For gRPC clients: {settings.endpoint}\n" if settings.endpoint else ""
+    relay = f"Relay: {settings.host}:{settings.relay_port}\n" if settings.relay_port else ""
     click.echo(
-        f"\n{grpc}Logs: {settings.folder}/logs\n"
+        f"\n{grpc}{relay}Logs: {settings.folder}/logs\n"
         f'Next: {program("mqadmin")} sendMessage -n {address} -t TopicTest -p "Hello RocketMQ"\n'
         f"      {next_command(settings, 'kill-leader' if settings.has_group else 'status')}\n"
         f"      {next_command(settings, 'stop')}"

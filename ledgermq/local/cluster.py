@@ -19,7 +19,7 @@ from ledgermq.base.net.addresses import without_brackets
 from . import processes
 from .confs import conf_text
 from .errors import NotRunningError, TrialError
-from .layout import NAME_SERVER, PROXY, Node, nodes_of
+from .layout import NAME_SERVER, PROXY, RELAY, Node, nodes_of
 from .name_server import Groups, NameServer, port_of
 from .ports import check_ports, has_listener
 from .settings import Settings, environment_of_processes
@@ -260,17 +260,17 @@ class Cluster:
         return True
 
     def _wait_for_proxy(self, started: Iterable[Node]) -> None:
-        """Wait until the endpoint for gRPC clients listens, if it was started."""
+        """Wait until mqproxy and the relay listen, if they were started."""
         host = without_brackets(self.settings.host)
 
         def listens(node: Node) -> bool | None:
             self._check_alive([node])
             return has_listener(host, node.port) or None
 
-        for node in started:
-            if node.name == PROXY and not wait_for(partial(listens, node), START_TIMEOUT_S):
+        for node in (node for node in started if node.name in {PROXY, RELAY}):
+            if not wait_for(partial(listens, node), START_TIMEOUT_S):
                 raise TrialError(
-                    f"{PROXY} does not listen within {START_TIMEOUT_S:.0f} s."
+                    f"{node.name} does not listen within {START_TIMEOUT_S:.0f} s."
                     f" Its log folder: {node.logs}\n{_UNDONE}"
                 )
 
@@ -354,7 +354,7 @@ def _ports(nodes: Sequence[Node]) -> dict[int, str]:
     for node in nodes:
         labels[node.port] = node.name
         labels[node.metrics_port] = f"{node.name}, for Prometheus"
-        if node.group:
+        if node.group or node.name == RELAY:
             labels[node.port - 2] = f"{node.name}, for old clients"
         if node.role != "SLAVE" and any(n.role == "SLAVE" and n.group == node.group for n in nodes):
             labels[node.port + 1] = f"{node.name}, for its slave"

@@ -5,7 +5,7 @@ from importlib.resources import as_file, files
 from pathlib import Path
 
 from .errors import TrialError
-from .layout import PROXY, Node
+from .layout import PROXY, RELAY, Node
 from .settings import Settings
 
 GROUP_CLUSTER = "RaftCluster"
@@ -18,10 +18,10 @@ fileReservedTime=48
 
 def conf_text(settings: Settings, node: Node) -> str:
     """Return a node's configuration, with the same keys as the shipped file."""
-    if node.name == PROXY:
+    if node.name in {PROXY, RELAY}:
+        ports = _relay(settings, node) if node.name == RELAY else f"grpcServerPort={node.port}\n"
         return (
-            "# Written at each start.\n"
-            f"grpcServerPort={node.port}\n"
+            f"# Written at each start.\n{ports}"
             f"namesrvAddr={node.name_servers or settings.name_server}\n"
             f"rocketMQClusterName={_cluster_name(settings)}\n"
             f"metricsPromExporterPort={node.metrics_port}\nbindAddress={settings.bind_address}\n"
@@ -46,6 +46,15 @@ def conf_text(settings: Settings, node: Node) -> str:
         f"{_member(settings, node) if node.peers else _plain(node)}"
         + (f"{settings.extra_conf}\n" if settings.extra_conf else "")
         + node.extra_conf
+    )
+
+
+def _relay(settings: Settings, node: Node) -> str:
+    first, second = ("RaftNode00", "RaftNode01") if settings.has_group else ("broker-a", "broker-b")
+    return (
+        f"enableGrpc=false\nenableRemotingRelay=true\nremotingListenPort={node.port}\n"
+        f"remotingGroupPorts={first}:{node.port};{second}:{node.port + 10}\n"
+        f"remotingAccessAddr={settings.relay_address}\n"
     )
 
 

@@ -6,18 +6,18 @@ from pathlib import Path
 from .errors import WrongArgumentError
 from .settings import Settings
 
-NAME_SERVER, PROXY = "namesrv", "proxy"
+NAME_SERVER, PROXY, RELAY = "namesrv", "proxy", "relay"
 _GROUP_SIZE = 3
 _MASTER_PORT, _MEMBER_PORT = 10911, 30911
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A name server, a broker, or the endpoint for gRPC clients.
+    """A name server, a broker, the endpoint for gRPC clients, or the relay.
 
     Attributes:
-        name: "namesrv", "proxy", a master's "broker-a", its slave's "broker-a-s", or a member's
-            "n0" or "RaftNode01-n0".
+        name: "namesrv", "proxy", "relay", a master's "broker-a", its slave's "broker-a-s", or a
+            member's "n0" or "RaftNode01-n0".
         module: what `python -m` runs.
         group: the broker's name, which is also its group's; "" for the others.
         role: brokerRole of a master or slave, else "".
@@ -57,7 +57,8 @@ class Node:
 def nodes_of(settings: Settings) -> list[Node]:
     """Return the nodes of a deployment, the name server first."""
     endpoint = [proxy(settings)] if settings.proxy_port else []
-    return [name_server(settings), *brokers_of(settings), *endpoint]
+    relays = [relay(settings)] if settings.relay_port else []
+    return [name_server(settings), *brokers_of(settings), *endpoint, *relays]
 
 
 def brokers_of(settings: Settings) -> list[Node]:
@@ -96,12 +97,21 @@ def name_server(settings: Settings) -> Node:
 
 def proxy(settings: Settings) -> Node:
     """Return the endpoint for gRPC clients."""
-    logs = settings.folder / "logs" / PROXY
+    return _mqproxy(settings, PROXY, settings.proxy_port)
+
+
+def relay(settings: Settings) -> Node:
+    """Return the relay for classic clients."""
+    return _mqproxy(settings, RELAY, settings.relay_port)
+
+
+def _mqproxy(settings: Settings, name: str, port: int) -> Node:
+    logs = settings.folder / "logs" / name
     return Node(
-        name=PROXY,
+        name=name,
         module="ledgermq.proxy",
-        port=settings.proxy_port,
-        conf=settings.folder / "conf" / "proxy.conf",
+        port=port,
+        conf=settings.folder / "conf" / f"{name}.conf",
         logs=logs,
         store=logs,
     )

@@ -89,7 +89,7 @@ def check_ports(host: str, labels: Mapping[int, str]) -> None:
     if taken:
         lines = [f"Taken: port {', '.join(ports)} by {users}." for users, ports in taken.items()]
         lines += ["Stop that program, or choose other ports with NAMESRV_PORT, BROKER_PORT,"]
-        lines += ["DLEDGER_PORT, PROXY_PORT."]
+        lines += ["DLEDGER_PORT, PROXY_PORT, RELAY_PORT."]
         raise PortTakenError("\n".join(lines))
 
 

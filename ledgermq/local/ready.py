@@ -16,6 +16,7 @@ from ledgermq.base.net.tls.contexts import ClientTls, client_tls
 from ledgermq.process.daemon import DaemonParser, apply_java_opt
 from ledgermq.process.user_keys import initial_user, inner_credentials
 from ledgermq.proxy.config import parse as parse_proxy
+from ledgermq.proxy.config import relay_keys
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.route import (
@@ -41,6 +42,7 @@ _PORTS = {
     "namesrv": ("listenPort", 9876),
     "broker": ("listenPort", 10911),
     "proxy": ("grpcServerPort", 8081),
+    "relay": ("remotingListenPort", 8080),
 }
 _ANY_ROUTE = RouteRequest(topic=DEFAULT_TOPIC)
 _CATCH_UP_S = 1.0
@@ -64,13 +66,16 @@ def states(*, alive: bool = False) -> Iterator[tuple[str, str]]:
         "namesrv": partial(_name_server_trouble, alive=alive),
         "broker": partial(_broker_trouble, alive=alive),
         "proxy": _proxy_trouble,
+        # It works without name servers for a while, so their loss must not restart it.
+        "relay": partial(_name_server_trouble, alive=True),
     }
-    for kind, trouble in troubles.items():
+    for kind in ("namesrv", "broker", "proxy"):
         for pid in processes.pids_of(kind):
             server = f"mq{kind}"
             try:
                 path, values = _configuration(kind, pid)
-                address = _address(kind, values)
+                role = "relay" if values.get("enableGrpc", "").lower() == "false" else kind
+                address, trouble = _address(role, values), troubles[role]
                 server += f" {address}"
                 keys = _keys(path, values)
                 found = trouble(address, partial(NameServer, tls=_tls(values), keys=keys))
@@ -83,13 +88,15 @@ def _configuration(kind: str, pid: int) -> tuple[Path | None, Mapping[str, str]]
     """Return the configuration file of a process, with its keys and values."""
     parser = DaemonParser(f"mq{kind}", "")
     parser.add_argument("--proxyConfigPath", dest="config")  # -pc FILE is -p -c FILE, too
+    parser.add_argument("--remoting-port")
     options, _ = parser.parse_known_args(processes.words(pid))
+    overrides = relay_keys(options.remoting_port, has_file=bool(options.config))
     if not options.config:
-        return None, {}
+        return None, overrides
     path = processes.folder(pid) / options.config
     text, _ = decode(path.read_bytes(), str(path))
     found, _ = (parse_proxy if kind == "proxy" else parse_all)(text, str(path))
-    return path, {p.key: p.value for p in found}
+    return path, {p.key: p.value for p in found} | overrides
 
 
 def _keys(path: Path | None, values: Mapping[str, str]) -> Credentials | None:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from .errors import TrialError
-from .layout import NAME_SERVER, Node, nodes_of, proxy
+from .layout import NAME_SERVER, Node, nodes_of, proxy, relay
 from .settings import DEPLOYMENTS, Settings
 
 
@@ -44,7 +44,11 @@ def _written(settings: Settings) -> Iterator[Node]:
     """Yield the nodes that a start has given a configuration file."""
     seen: set[str] = set()
     for deployment in DEPLOYMENTS:
-        for node in (*nodes_of(settings.with_deployment(deployment)), proxy(settings)):
+        for node in (
+            *nodes_of(settings.with_deployment(deployment)),
+            proxy(settings),
+            relay(settings),
+        ):
             if node.name not in seen and node.conf.is_file():
                 seen.add(node.name)
                 yield node

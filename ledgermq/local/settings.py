@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ledgermq.base.net.addresses import is_ip, is_loopback, without_brackets
+from ledgermq.base.net.addresses import is_host, is_ip, is_loopback, split_address, without_brackets
 from ledgermq.base.net.listening import EVERY_ADDRESS
 
 from .errors import WrongArgumentError
@@ -35,6 +35,8 @@ class Settings:
         bind: where servers listen; "": on this machine only, unless `host` is for others.
         extra_conf: lines added to each broker's configuration.
         group_address: each broker group has an address that follows its leader.
+        relay_port: the port of the relay for classic clients; 0: the cluster has none.
+        relay_address: its remotingAccessAddr.
     """
 
     folder: Path
@@ -47,6 +49,8 @@ class Settings:
     bind: str = ""
     extra_conf: str = ""
     group_address: bool = True
+    relay_port: int = 0
+    relay_address: str = ""
 
     def with_deployment(self, deployment: str) -> "Settings":
         """Return these settings for another deployment."""
@@ -82,7 +86,7 @@ class Settings:
         """Store the settings for later commands."""
         ports = (self.namesrv_port, self.broker_port or "", self.dledger_port, self.proxy_port)
         values = (self.deployment, *ports, self.host, self.bind, int(self.group_address))
-        lines = zip(_STORED, values, strict=True)
+        lines = zip(_STORED, (*values, self.relay_port, self.relay_address), strict=True)
         (self.run / "cluster").write_text("".join(f"{name}={value}\n" for name, value in lines))
         if os.environ.get("LEDGERMQ_VENV"):
             # fast-try.sh uses it for the next commands.
@@ -103,7 +107,7 @@ class Settings:
 
 
 _PORTS = ("NAMESRV_PORT", "BROKER_PORT", "DLEDGER_PORT", "PROXY_PORT")
-_STORED = ("MODE", *_PORTS, "HOST", "BIND_ADDRESS", "GROUP_ADDRESS")
+_STORED = ("MODE", *_PORTS, "HOST", "BIND_ADDRESS", "GROUP_ADDRESS", "RELAY_PORT", "RELAY_ADDRESS")
 
 
 def from_environment(env: Mapping[str, str]) -> Settings:
@@ -158,6 +162,7 @@ def _read(values: Mapping[str, str], folder: Path, extra_conf: str) -> Settings:
     broker_port = values.get("BROKER_PORT")
     # Clusters of older releases have no endpoint.
     proxy_port = values.get("PROXY_PORT") or "0"
+    relay_port = values.get("RELAY_PORT") or "0"
     return Settings(
         folder=folder,
         namesrv_port=_port("NAMESRV_PORT", values.get("NAMESRV_PORT") or "9876"),
@@ -168,6 +173,8 @@ def _read(values: Mapping[str, str], folder: Path, extra_conf: str) -> Settings:
         bind=_bind_address(values.get("BIND_ADDRESS") or ""),
         extra_conf=extra_conf,
         group_address=_has_group_address(values),
+        relay_port=_port("RELAY_PORT", relay_port) if relay_port != "0" else 0,
+        relay_address=_relay_address(values.get("RELAY_ADDRESS") or ""),
     )
 
 
@@ -176,6 +183,13 @@ def _has_group_address(values: Mapping[str, str]) -> bool:
     if text not in {"0", "1"}:
         raise WrongArgumentError(f"GROUP_ADDRESS={text} is neither 0 (no group address) nor 1.")
     return text == "1"
+
+
+def _relay_address(text: str) -> str:
+    host, _ = split_address(text) or (without_brackets(text), 0)
+    if text and not is_host(host):
+        raise WrongArgumentError(f"RELAY_ADDRESS={text} is not HOST or HOST:PORT.")
+    return text
 
 
 def _bind_address(text: str) -> str:

@@ -152,12 +152,16 @@ class OnePortProgram(Program[P]):
     async def serve(self, config: P, options: Namespace) -> None:
         stopping = stop_signal()
         server = self.make_server(config)
-        self.reporter.warn(server.access.warnings(config.host, config.port))
+        self.reporter.warn(self.access_warnings(config, server.access))
         await server.start()
         self.announce(self.boot_line(config, server.address))
         with self.short_steps():
             await stopping.wait()
         await server.stop()
+
+    def access_warnings(self, config: P, access: Access) -> list[str]:
+        """Return the warnings about unprotected access."""
+        return access.warnings(config.host, config.port)
 
     @abstractmethod
     def make_server(self, config: P) -> Server:

@@ -8,9 +8,10 @@ from pathlib import Path
 from ledgermq.base.override import override
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading
+from ledgermq.remoting.acl.access import Access
 
 from .app import ProxyApp
-from .config import ProxyConfig, default_file, read_config
+from .config import ProxyConfig, default_file, read_config, relay_keys
 
 _HELP = """usage: mqproxy [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-pc <arg>] [-pm <arg>] [-v]
  -c,--configFile <arg>        Proxy config properties file, or RocketMQ's rmq-proxy.json
@@ -20,6 +21,8 @@ _HELP = """usage: mqproxy [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-pc <arg>] [-pm 
  -p,--printConfigItem         Print all config items
  -pc,--proxyConfigPath <arg>  The same as -c
  -pm,--proxyMode <arg>        Accepted for compatibility; always cluster
+ --remoting-port <arg>        Relay classic clients on this port; without a file, serve no gRPC
+ --remoting-address <arg>     HOST[:PORT] at which they reach that port, if it is forwarded
  -v,--version                 Print the version
 
 It serves the gRPC clients of RocketMQ 5, with TLS and without, on port 8081.
@@ -27,6 +30,7 @@ Without -c it reads $ROCKETMQ_HOME/conf/rmq-proxy.json, if that file exists.
 
 Examples:
  mqproxy -n localhost:9876                all defaults
+ mqproxy -n mq:9876 --remoting-port 8080  classic clients use port 8080 as their name server
  mqproxy -c conf/dledger/proxy.conf       with a file
  nohup mqproxy -n localhost:9876 &        keep running after the terminal is closed
  mqproxy -c conf/dledger/proxy.conf -p    print every key, its value and its source
@@ -46,13 +50,19 @@ class _Endpoint(OnePortProgram[ProxyConfig]):
         add("-pc", "-proxyConfigPath", "--proxyConfigPath", dest="config")
         add("-pm", "-proxyMode", "--proxyMode", dest="mode")
         add("-bc", "-brokerConfigPath", "--brokerConfigPath", dest="broker_config")
+        add("--remoting-port")
+        add("--remoting-address")
 
     @override
     def read(self, path: Path | None, options: Namespace) -> Reading[ProxyConfig]:
-        overrides = {"proxyMode": options.mode, "namesrvAddr": options.namesrv}
-        reading = read_config(
-            path or default_file(), {k: text for k, text in overrides.items() if text}
-        )
+        path = path or default_file()
+        overrides = {
+            "proxyMode": options.mode,
+            "namesrvAddr": options.namesrv,
+            "remotingAccessAddr": options.remoting_address,
+            **relay_keys(options.remoting_port, has_file=path is not None),
+        }
+        reading = read_config(path, {k: text for k, text in overrides.items() if text})
         if options.broker_config:
             reading.warnings.append(
                 "-bc has no effect: brokers are processes of their own. Run mqbroker -c"
@@ -60,14 +70,21 @@ class _Endpoint(OnePortProgram[ProxyConfig]):
         return reading
 
     @override
+    def access_warnings(self, config: ProxyConfig, access: Access) -> list[str]:
+        # The brokers check the relay's clients, and the relay warns if they do not.
+        return super().access_warnings(config, access) if config.enable_grpc else []
+
+    @override
     def make_server(self, config: ProxyConfig) -> ProxyApp:
         return ProxyApp(config)
 
     @override
     def boot_line(self, config: ProxyConfig, address: str) -> str:
+        relay = f"; relay on port {config.remoting_listen_port}"
         return (
             f"rocketmq-proxy startup successfully, address {address}"
             f" and name server is {';'.join(config.name_servers)}"
+            f"{relay if config.enable_remoting_relay else ''}"
         )
 
 

@@ -18,6 +18,7 @@ from .context import Endpoint
 from .http2.server import GrpcServer
 from .metadata import Metadata
 from .metrics import CallCounts, figures_of
+from .relay.server import Relay
 from .service import Service
 from .users import TIMEOUT_MS, UserCache
 
@@ -40,7 +41,8 @@ class ProxyApp:
         tls = client_tls(config.tls)
         self._clients = Clients(config, tls, PRODUCER_HANDLERS, CONSUMER_HANDLERS)
         self._metadata = Metadata(config, tls, self.access.own_keys)
-        self._users = self._make_user_cache(tls) if users.authenticates else None
+        needs_users = users.authenticates and config.enable_grpc
+        self._users = self._make_user_cache(tls) if needs_users else None
         self._accounts = Accounts(self.access, self._users)
         self._counts = CallCounts()
         self._metrics = MetricsServer(self._figures)
@@ -57,6 +59,7 @@ class ProxyApp:
                 config.max_partial_request_bytes, config.max_unread_answer_bytes
             ),
         )
+        self._relay = Relay(config, self.access) if config.enable_remoting_relay else None
         self._rules_timer: asyncio.TimerHandle | None = None
 
     def _make_user_cache(self, tls: ClientTls | None) -> UserCache:
@@ -98,9 +101,13 @@ class ProxyApp:
         Raises:
             CallerError: the port is in use.
         """
-        self.port = await self._listener.start(self._config.port)
+        self.port = self._config.port
+        if self._config.enable_grpc:
+            self.port = await self._listener.start(self.port)
         if port := self._config.metrics_prom_exporter_port:
             await self._metrics.start(self._config.host, port)
+        if self._relay:
+            await self._relay.start()
         self._clients.watch()
         if self._users is not None:
             self._users.start()
@@ -111,6 +118,8 @@ class ProxyApp:
         if self._rules_timer:
             self._rules_timer.cancel()
         await self._metrics.close()
+        if self._relay:
+            await self._relay.stop()
         await self._listener.close()
         await self._clients.close()
         await self._metadata.close()
@@ -120,7 +129,10 @@ class ProxyApp:
     async def _figures(self) -> Figures:
         clients = {client.id: client.language for client in self._clients.all()}
         cluster, connections = self._config.rocketmq_cluster_name, len(self._listener.connections)
-        return figures_of(self.address, cluster, self._counts, clients.values(), connections)
+        figures = figures_of(self.address, cluster, self._counts, clients.values(), connections)
+        if self._relay:
+            self._relay.counts.add_to(figures)
+        return figures
 
     def _read_rules(self) -> None:
         """Reload the access rules if their files have changed, and schedule the next check."""

@@ -6,16 +6,21 @@ A file has lines `key = value`, or is upstream's JSON.
 import json
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import key
+from ledgermq.base.config.keys import key, keys_of
 from ledgermq.base.config.properties import DEFAULT, Property, parse_all
 from ledgermq.base.errors import CallerError
-from ledgermq.base.net.addresses import split_name_servers
+from ledgermq.base.net.addresses import (
+    checked_address,
+    is_host,
+    split_name_servers,
+    without_brackets,
+)
 from ledgermq.base.override import override
 from ledgermq.process.configuration import OnePortConfig
 from ledgermq.process.reading import ConfigReader, Reading
@@ -27,6 +32,8 @@ from ledgermq.remoting.proxy_header import NO_BALANCERS, read_balancers
 from .http2.limits import Limits
 from .keys_without_effect import INERT
 
+# Java clients with the VIP channel dial a port that is so much lower than the route's.
+VIP_OFFSET: Final = 2
 _HOUR_MS: Final = 3_600_000
 # Of a request with a message, besides body and properties.
 _OTHER_FIELDS_BYTES: Final = 48 << 10
@@ -53,6 +60,19 @@ def check_mode(mode: str) -> None:
         raise ValueError(f"is {mode!r}; write cluster")
 
 
+def _optional_text(text: str) -> str:
+    return text
+
+
+def _read_group_ports(text: str) -> dict[str, int]:
+    """Return the port of each broker group; raise ValueError if one is malformed or not unique."""
+    items = re.findall(r"[^;,\s]+", text)
+    ports = dict(checked_address(item, "RaftNode00:8080;RaftNode01:8090") for item in items)
+    if len(set(ports.values())) < len(items):
+        raise ValueError("names a broker group or a port twice")
+    return ports
+
+
 @dataclass(frozen=True, kw_only=True)
 class ProxyConfig(UserKeys, OnePortConfig):
     """All keys that have an effect; docs/config.md lists them.
@@ -62,7 +82,7 @@ class ProxyConfig(UserKeys, OnePortConfig):
 
     PROGRAM = "mqproxy"
     INERT = INERT
-    MAY_BE_EMPTY = OPTIONAL_READERS
+    MAY_BE_EMPTY = (*OPTIONAL_READERS, _optional_text)
 
     grpc_server_port: int = key(
         "grpcServerPort", v.exactly(0, 65535), 8081, "Where clients connect", important=True,
@@ -79,6 +99,25 @@ class ProxyConfig(UserKeys, OnePortConfig):
     proxy_mode: str = key(
         "proxyMode", v.checked(check_mode), "cluster",
         "The only one, as `-pm cluster`: a broker is always a process of its own",
+    )  # fmt: skip
+    enable_grpc: bool = key("enableGrpc", v.boolean, True, "Serve gRPC clients")
+    enable_remoting_relay: bool = key(
+        "enableRemotingRelay", v.boolean, False,
+        "Serve classic clients too, as their name server and broker", important=True,
+    )  # fmt: skip
+    remoting_listen_port: int = key(
+        "remotingListenPort", v.exactly(0, 65535), 8080,
+        "The relay's port as a name server, and for the first broker group",
+    )  # fmt: skip
+    remoting_access_addr: str = key(
+        "remotingAccessAddr", _optional_text, "",
+        "`HOST` or `HOST:PORT` at which clients reach that port. By default, the local address of"
+        " each client's connection",
+    )  # fmt: skip
+    remoting_group_ports: str = key(
+        "remotingGroupPorts", _optional_text, "",
+        "The relay's port for each broker group, as `RaftNode00:8080;RaftNode01:8090`. By default"
+        " they are 10 apart, and the name servers store their order",
     )  # fmt: skip
     grpc_client_idle_time_mills: int = key(
         "grpcClientIdleTimeMills", v.exactly(1000), 120_000,
@@ -182,7 +221,20 @@ class ProxyConfig(UserKeys, OnePortConfig):
     @property
     @override
     def port(self) -> int:
-        return self.grpc_server_port
+        return self.grpc_server_port if self.enable_grpc else self.remoting_listen_port
+
+    @property
+    def access_address(self) -> tuple[str, int]:
+        """Host and port in `remoting_access_addr`; the host may be ""."""
+        host = without_brackets(self.remoting_access_addr)
+        if not host or is_host(host):
+            return host, self.remoting_listen_port
+        return checked_address(self.remoting_access_addr, "192.0.2.7 or 192.0.2.7:18080")
+
+    @property
+    def group_ports(self) -> dict[str, int]:
+        """The ports in `remoting_group_ports`, by broker group."""
+        return _read_group_ports(self.remoting_group_ports)
 
     @property
     def limits(self) -> Limits:
@@ -210,6 +262,14 @@ def default_file(env: Mapping[str, str] = os.environ) -> Path | None:
     return next(Path(home).glob("conf/rmq-proxy.json"), None) if home else None
 
 
+def relay_keys(port: str | None, *, has_file: bool) -> dict[str, str]:
+    """Return the keys that the option --remoting-port stands for."""
+    if not port:
+        return {}
+    keys = {"enableRemotingRelay": "true", "remotingListenPort": port}
+    return keys if has_file else keys | {"enableGrpc": "false"}
+
+
 def read_config(
     path: Path | None, overrides: Mapping[str, str], env: Mapping[str, str] = os.environ
 ) -> Reading[ProxyConfig]:
@@ -222,7 +282,41 @@ def read_config(
         config.tls.add(
             {"tls.server.mode": ("permissive", DEFAULT), "tls.enable": (enabled, DEFAULT)}
         )
+    if config.enable_remoting_relay:
+        reading.problems.extend(
+            f"{reading.place(n)}: {text}" for n, text in _relay_problems(config)
+        )
+    elif not config.enable_grpc:
+        reading.problems.append(
+            f"{reading.place('enable_grpc')}: enableGrpc=false needs enableRemotingRelay=true"
+        )
+    else:
+        reading.warnings.extend(
+            f"{config.sources[name]}: key {k.name} has no effect without enableRemotingRelay=true"
+            for name, k in keys_of(ProxyConfig).items()
+            if name.startswith("remoting_") and name in config.sources
+            if "enable_remoting_relay" not in config.sources
+        )
     return reading
+
+
+def _relay_problems(config: ProxyConfig) -> Iterator[tuple[str, str]]:
+    """Yield fields with their problems. Files that do not enable the relay may have any values."""
+    ports = {config.remoting_listen_port}
+    try:
+        ports.update(config.group_ports.values())
+    except ValueError as e:
+        yield "remoting_group_ports", f"remotingGroupPorts {e}"
+    try:
+        _ = config.access_address
+    except ValueError as e:
+        yield "remoting_access_addr", f"remotingAccessAddr {e}"
+    if any(port <= VIP_OFFSET or port - VIP_OFFSET in ports for port in ports):
+        yield (
+            "remoting_listen_port",
+            f"the relay also listens {VIP_OFFSET} below each of its ports {sorted(ports)}. Choose"
+            " ports such as 8080 and 8090",
+        )
 
 
 def parse(text: str, source: str) -> tuple[list[Property], list[str]]:

@@ -17,9 +17,9 @@ _NAMES: Final = {
         transactionHeartbeatThreadPoolQueueCapacity renewThreadPoolNums renewMaxThreadPoolNums
         renewThreadPoolQueueCapacity returnHandleGroupThreadPoolNums lockTimeoutMsInHandleGroup
         rocketmqMQClientNum enablePrintJstack printJstackInMillis printThreadPoolStatusInMillis""",
-    "clients of the remoting protocol connect to the brokers themselves": """
-        enableRemotingLocalProxyGrpc localProxyConnectTimeoutMs remotingAccessAddr
-        remotingListenPort remotingHeartbeatThreadPoolNums remotingTopicRouteThreadPoolNums
+    "the relay has no thread pools, and its ports serve no gRPC": """
+        enableRemotingLocalProxyGrpc localProxyConnectTimeoutMs
+        remotingHeartbeatThreadPoolNums remotingTopicRouteThreadPoolNums
         remotingSendMessageThreadPoolNums remotingPullMessageThreadPoolNums
         remotingUpdateOffsetThreadPoolNums remotingDefaultThreadPoolNums
         remotingHeartbeatThreadPoolQueueCapacity remotingTopicRouteThreadPoolQueueCapacity

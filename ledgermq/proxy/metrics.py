@@ -2,6 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import Final
 
 from ledgermq.process.metrics import Figures
@@ -49,6 +50,34 @@ class CallCounts:
             name = f"ledgermq_proxy_messages_{direction}_total"
             what = "sent" if direction == "in" else "received"
             figures.counter(name, f"Messages that clients have {what}", self._messages[call])
+
+
+@dataclass(slots=True)
+class RelayCounts:
+    """The relay's metrics; `add_to` explains them."""
+
+    connections: int = 0
+    leaders: dict[str, bool] = field(default_factory=dict)
+    requests: int = 0
+    repeats: int = 0
+    failures: int = 0
+
+    def add_to(self, figures: Figures) -> None:
+        """Add them to the metrics of a scrape."""
+        figures.gauge(
+            "ledgermq_relay_connections", "Open connections of classic clients", self.connections
+        )
+        figures.gauge(
+            "ledgermq_relay_has_leader",
+            "1: the relay reaches the leader of this broker group",
+            [({"broker_name": name}, int(found)) for name, found in sorted(self.leaders.items())],
+        )
+        for name, meaning, value in (
+            ("requests", "Requests for leaders", self.requests),
+            ("repeats", "Requests that the relay has sent again", self.repeats),
+            ("failures", "Requests that the relay has ended with an error", self.failures),
+        ):
+            figures.counter(f"ledgermq_relay_{name}_total", meaning, value)
 
 
 def figures_of(

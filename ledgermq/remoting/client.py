@@ -136,10 +136,6 @@ class RemotingClient:
             await asyncio.sleep(0)
 
     async def _open(self, address: str) -> Connection:
-        target = split_address(address)
-        if target is None:
-            raise ConnectError(address, "an address is host:port, for example 127.0.0.1:9876")
-
         def make() -> Connection:
             return Connection(
                 self._registry,
@@ -149,14 +145,7 @@ class RemotingClient:
                 sign=self._sign,
             )
 
-        try:
-            transport, connection = await _dial(make, *target, self._tls)
-        except (OSError, ValueError) as e:
-            # ValueError: the text cannot be a host name.
-            reason = getattr(e, "strerror", None) or str(e)
-            reason = reason or f"no connection within {CONNECT_TIMEOUT_MS} ms"
-            raise ConnectError(address, reason) from e
-        enable_keepalive(transport.get_extra_info("socket"), UNACKNOWLEDGED_MS, idle_s=1)
+        connection = await open_connection(address, make, self._tls)
         if not connection.closed:  # else `_closed` may have been called
             self._connections[address] = connection
         return connection
@@ -166,6 +155,24 @@ class RemotingClient:
             del self._connections[address]
         if self._on_close:
             self._on_close(address, connection)
+
+
+async def open_connection(
+    address: str, make: Callable[[], Connection], tls: ClientTls | None
+) -> Connection:
+    """Connect to "host:port"; raise ConnectError if that fails."""
+    target = split_address(address)
+    if target is None:
+        raise ConnectError(address, "an address is host:port, for example 127.0.0.1:9876")
+    try:
+        transport, connection = await _dial(make, *target, tls)
+    except (OSError, ValueError) as e:
+        # ValueError: the text cannot be a host name.
+        reason = getattr(e, "strerror", None) or str(e)
+        reason = reason or f"no connection within {CONNECT_TIMEOUT_MS} ms"
+        raise ConnectError(address, reason) from e
+    enable_keepalive(transport.get_extra_info("socket"), UNACKNOWLEDGED_MS, idle_s=1)
+    return connection
 
 
 async def _dial(

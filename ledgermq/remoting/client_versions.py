@@ -6,6 +6,9 @@ from typing import Final
 _ORDINAL_4_0_0: Final = 213
 # Ordinal of V3_1_8_SNAPSHOT: older consumers do not respond to the requests 307 and 309.
 RUNNING_INFO_VERSION: Final = 62
+# Ordinal of V5_0_0. Clients from then on notice a regular close at once. After a reset they may
+# open another connection first, and then wait in vain for the responses expected on the old one.
+NOTICES_CLOSE_VERSION: Final = 413
 
 
 def version_text(ordinal: int) -> str:

@@ -13,6 +13,7 @@ from .acl.needs import Perm
 from .acl.permissions import (
     ALL_GROUPS,
     ALL_TOPICS,
+    ANYONE,
     NOTHING,
     READ_CLUSTER,
     SUPER,
@@ -51,6 +52,7 @@ from .headers import (
     pop,
     pull,
     query,
+    relay,
     send,
     topic,
     transaction,
@@ -327,6 +329,10 @@ class RequestCode(IntEnum):
         [broker.ChangeMembersResponse])
     # A leader that reaches no name server asks whether a follower reaches one.
     REACHES_NAME_SERVER = Row(77_004, ANY_NODE, servers(SUPER))
+
+    # A relay names its client. It needs no account: see `acl/relayed.py`.
+    RELAY_HELLO = Row(77_070, ANY_NODE | NAME_SERVER, ANYONE, [relay.RelayHelloRequest],
+        [relay.RelayHelloResponse])
 
     # The accounts of plain_acl.yml.
     UPDATE_AND_CREATE_ACL_CONFIG = Row(50, ANY_NODE | NAME_SERVER, operators(SUPER),

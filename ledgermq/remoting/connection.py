@@ -85,6 +85,7 @@ class Connection(asyncio.Protocol):
         opened_ms: when it was opened, on the clock of `mono_ms`.
         lost_ms: when it was lost, else None.
         unregistered: the client has unregistered, so it has read its responses.
+        follows_leader: the other side is a relay, which repeats its requests at the next leader.
         limits: the memory limits that all connections of its server share.
         reply_path: the fast path for replies to `call_all`, unless the handlers have a fast path.
     """
@@ -113,7 +114,7 @@ class Connection(asyncio.Protocol):
         self._unread: socket.socket | None = None
         self.lost = asyncio.Event()
         self.lost_ms: int | None = None
-        self.unregistered = False
+        self.unregistered = self.follows_leader = self._is_paused = False
         self.opened_ms = self.last_activity_ms = mono_ms()
         self.limits = limits or SharedLimits.of()
         self.reply_path: FastPath | None = None
@@ -241,9 +242,19 @@ class Connection(asyncio.Protocol):
     def _resume_reading(self) -> None:
         """Resume reading, unless received requests wait or a large one waits for memory."""
         is_blocked = not (self.serves_now() or self._reads_while_blocked)
-        must_wait = is_blocked or self._waits_for_memory or self._deferred
+        must_wait = is_blocked or self._waits_for_memory or self._deferred or self._is_paused
         if self._transport and not must_wait and not self._transport.is_closing():
             self._transport.resume_reading()
+
+    def pause_input(self, *, paused: bool) -> None:
+        """Stop or resume reading; frames that have arrived are still served."""
+        if paused == self._is_paused:
+            return
+        self._is_paused = paused
+        if not paused:
+            self._resume_reading()
+        elif self._transport and not self._transport.is_closing():
+            self._transport.pause_reading()
 
     def _dispatch(self, command: RemotingCommand) -> None:
         if command.flag & RESPONSE_FLAG:

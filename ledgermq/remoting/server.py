@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import CallerError
 from ledgermq.base.net.acceptor import Acceptor
 from ledgermq.base.net.listening import Listener, cannot_listen, listen, stop_listening
 from ledgermq.base.net.open_files import ConnectionLimit
@@ -16,8 +17,7 @@ from ledgermq.base.net.tls.gate import Gate, TlsGate
 from . import frame
 from .acl.white_addresses import WhiteAddresses
 from .client_gate import ClientGate
-from .connection import Connection
-from .registry import ProcessorRegistry
+from .connection import Connection, Handlers
 from .shared_limits import SharedLimits
 
 IDLE_CLOSE_MS = 120_000
@@ -35,7 +35,7 @@ class RemotingServer:
 
     def __init__(
         self,
-        registry: ProcessorRegistry,
+        registry: Handlers,
         *,
         host: str = "0.0.0.0",
         on_close: Callable[[Connection], None] | None = None,
@@ -44,6 +44,7 @@ class RemotingServer:
         idle_close_ms: int = IDLE_CLOSE_MS,
         tls: ServerTls | None = None,
         balancers: WhiteAddresses | None = None,
+        sockets_per_client: int = 1,
     ) -> None:
         self.connections: set[Connection] = set()
         # Includes lost connections whose requests are still being carried out.
@@ -63,7 +64,7 @@ class RemotingServer:
         self._servers: list[Listener] = []
         self._is_closed = False
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._connection_limit = ConnectionLimit()
+        self._connection_limit = ConnectionLimit(sockets_per_client)
 
     async def start(self, ports: Sequence[int]) -> list[int]:
         """Listen on the ports; 0 selects a free one. Returns the ports in order.
@@ -72,18 +73,23 @@ class RemotingServer:
             CallerError: a port is taken, or the host is not this machine; then no port stays open.
         """
         self._is_closed = False
-        bound: list[int] = []
-        for port in ports:
-            try:
-                servers = await listen(self._gate or self._make_connection, self._host, port)
-            except OSError as e:
-                await self.close()
-                raise cannot_listen(self._host, port, e) from e
-            self._servers += servers
-            bound.append(servers[0].sockets[0].getsockname()[1])
-        loop = asyncio.get_running_loop()
-        self._idle_timer = loop.call_later(_IDLE_CHECK_S, self._close_idle)
-        return bound
+        try:
+            return [await self.add_port(port) for port in ports]
+        except CallerError:
+            await self.close()
+            raise
+
+    async def add_port(self, port: int) -> int:
+        """Like `start` for one port, but after an error the other ports stay open."""
+        try:
+            servers = await listen(self._gate or self._make_connection, self._host, port)
+        except OSError as e:
+            raise cannot_listen(self._host, port, e) from e
+        self._servers += servers
+        if self._idle_timer:
+            self._idle_timer.cancel()
+        self._idle_timer = asyncio.get_running_loop().call_later(_IDLE_CHECK_S, self._close_idle)
+        return int(servers[0].sockets[0].getsockname()[1])
 
     def listener_for(self, listening: socket.socket) -> Acceptor:
         """Return a stopped listener that serves the connections of a socket; `close` closes it."""

@@ -18,7 +18,7 @@ from ledgermq.remoting.acl.guard import AccessGuard
 from ledgermq.remoting.acl.rules import Account, Policy, Rules
 from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.acl.users import User
-from ledgermq.remoting.codes import RequestCode, Where
+from ledgermq.remoting.codes import RequestCode, Where, permission_of
 from ledgermq.remoting.command import request
 from ledgermq.remoting.response_codes import ResponseCode
 from tests.support.brokers import Brokers
@@ -48,6 +48,8 @@ BODY = {
 
 def check(code: int, *, is_from_file: bool, is_admin: bool = False) -> str:
     """Return what the guard asks of an account that has every permission."""
+    if permission_of(code).is_open:
+        return "no signature"
     command = request(code, {name: name for name in FIELDS}, json.dumps(BODY).encode())
     KEYS.sign(command)
     asked = []

@@ -5,8 +5,10 @@ from ledgermq.broker.filter.sql import filter_of
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.clients import HeartbeatChange
+from ledgermq.remoting.acl.relayed import accept_relay
 from ledgermq.remoting.bodies.consumer import CheckClientBody, ConsumerIdList
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData
+from ledgermq.remoting.client_versions import NOTICES_CLOSE_VERSION
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
@@ -16,10 +18,23 @@ from ledgermq.remoting.headers.client import (
     HeartbeatResponse,
     UnregisterClientRequest,
 )
+from ledgermq.remoting.headers.relay import RelayHelloResponse
 
-# Ordinal of V5_0_0. Clients from then on notice a regular close at once. After a reset they may
-# open another connection first, and then wait in vain for the responses expected on the old one.
-_NOTICES_CLOSE_VERSION = 413
+
+@serves(RequestCode.RELAY_HELLO)
+def relay_hello(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """A relay names the client of this connection, and learns this node's group and role."""
+    if accept_relay(connection, command, broker.config.balancers).watches:
+        broker.relay.subscribe(connection)
+    header = RelayHelloResponse(
+        broker_name=broker.config.broker_name,
+        leads=broker.node.ready,
+        term=broker.engine.term,
+        checks_access=broker.access.enabled,
+    )
+    return response(ResponseCode.SUCCESS, ext=header.to_ext())
 
 
 @serves(RequestCode.HEART_BEAT)
@@ -35,7 +50,7 @@ def heartbeat(
         raise PeerError(ResponseCode.SYSTEM_ERROR, "heartbeat: field 'clientID' is missing")
     change = HeartbeatChange()
     connection.unregistered = False
-    connection.reset_when_killed(enabled=command.version < _NOTICES_CLOSE_VERSION)
+    connection.reset_when_killed(enabled=command.version < NOTICES_CLOSE_VERSION)
     if not connection.closed:  # else the client would stay in its groups until it expires
         change = broker.clients.heartbeat(
             connection,

@@ -6,8 +6,8 @@ an error and commits its offset, so the address of a dead node would lose the me
 
 from typing import Final
 
-from ledgermq.broker.log.stored_message import with_store_host
 from ledgermq.broker.requests.context import RequestContext
+from ledgermq.remoting.message.store_host import with_store_host
 
 DIALS_STORE_HOST: Final = "CPP"
 

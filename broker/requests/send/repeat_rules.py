@@ -31,7 +31,7 @@ class Evidence(Enum):
 
     OWN_KEY = "the client makes a new key for each call, and declares that with `once`"
     LOST_RESPONSE = "a client of ledgermq that predates `once` has lost the earlier response"
-    SAME_REQUEST = "a follower forwards a request again"
+    SAME_REQUEST = "a follower or a relay passes a request on again"
 
 
 def evidence_of(

@@ -135,6 +135,26 @@ proxy:
     periodSeconds: 30
     timeoutSeconds: 10
 
+# A relay, through which classic clients reach the cluster from outside: docs/relay.md.
+# Its port is 8080, and 10 higher for each further broker group.
+relay:
+  enabled: false
+  replicas: 1
+  # ClusterIP suffices for `kubectl port-forward`. Other types need settings.remotingAccessAddr.
+  service: {type: ClusterIP, annotations: {}}
+  # With the type NodePort: the node port of 8080.
+  nodePort: 30080
+  # Keys of docs/config.md, "mqproxy".
+  settings: {}
+  secretSettings: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  readinessProbe:
+    periodSeconds: 10
+  livenessProbe:
+    periodSeconds: 30
+    timeoutSeconds: 10
+
 dashboard:
   enabled: false
   # Secret with the key users.properties, a file that `ledgermq dashboard --add-user` writes.

@@ -23,7 +23,7 @@ from ledgermq.client.admin.health import group_health, health_of_all
 from ledgermq.client.admin.name_servers import cluster_infos
 from ledgermq.client.admin.session import Session, Unreachable
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.client.errors import AdminError
+from ledgermq.client.errors import RELAY_ADVICE, AdminError
 from ledgermq.client.outgoing import check_group
 from ledgermq.remoting.bodies.route import (
     LOAD_BALANCER,
@@ -235,7 +235,7 @@ def unreachable_brokers(facts: Facts) -> Iterator[Finding]:
                 " as that of a container. Java clients report 'sendDefaultImpl call timeout'",
                 str(status),
                 "If the broker is down, start it. If it runs, set brokerIP1 in its file to an"
-                " address of this network, and restart it",
+                f" address of this network, and restart it. {RELAY_ADVICE}",
             )
     for address, error in facts.vip.items():
         yield Finding(
@@ -244,6 +244,19 @@ def unreachable_brokers(facts: Facts) -> Iterator[Finding]:
             str(error),
             "Open that port, or start clients with -Dcom.rocketmq.sendMessageWithVIPChannel=false",
         )
+
+
+def relays(facts: Facts) -> Iterator[Finding]:
+    """Broker groups that have no port at a relay."""
+    for address, info in facts.infos.items():
+        served = info.lmq_relay_addresses
+        for name in () if served is None else sorted(info.broker_addr_table.keys() - served):
+            yield Finding(
+                f"the relay {address} has no port for the broker group {name}",
+                "Its clients get the nodes' own addresses, which they may not reach",
+                "its proxy.log names the reason",
+                "Give each broker group a free port in the relay's remotingGroupPorts",
+            )
 
 
 def broker_groups(facts: Facts) -> Iterator[Finding]:
@@ -382,7 +395,7 @@ def group_addresses(facts: Facts) -> Iterator[Finding]:
 
 def _group_address(facts: Facts, name: str, nodes: Mapping[int, BrokerStatus]) -> Iterator[Finding]:
     leader = nodes[LEADER_ID]
-    address, holder = leader.group_address, facts.at_group_address[leader.group_address]
+    address, holder = leader.group_address, facts.at_group_address.get(leader.group_address, leader)
     for node in (s for s in nodes.values() if s.address_problem):
         yield Finding(
             f"the node {node.node} of {name} cannot take or release the group address {address}",
@@ -540,6 +553,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     dead_machines,
     name_servers,
     unreachable_brokers,
+    relays,
     broker_groups,
     slow_nodes,
     members,
@@ -618,9 +632,11 @@ async def _examine(session: Session, topic: str | None, group: str) -> Facts:
     addresses = sorted(set().union(*map(_addresses, facts.infos.values())))
     facts.statuses, facts.now_ms = await runtime_infos(session, addresses), wall_ms()
     named = {s.group_address for s in facts.statuses.values() if isinstance(s, BrokerStatus)}
-    facts.at_group_address = await runtime_infos(session, sorted(filter(None, named)))
+    if all(info.lmq_relay_addresses is None for info in facts.infos.values()):
+        # The clients of a relay dial neither of these.
+        facts.at_group_address = await runtime_infos(session, sorted(filter(None, named)))
+        facts.vip = await _silent_vip_ports(session, facts.statuses)
     facts.former = await runtime_infos(session, sorted(doctor_former.former_nodes(facts.infos)))
-    facts.vip = await _silent_vip_ports(session, facts.statuses)
     facts.archive_access = await doctor_archive.access_problems(session, facts.statuses)
     await _add_users(session, facts)
     await _add_cuts(session, facts)

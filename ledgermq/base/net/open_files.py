@@ -34,8 +34,8 @@ def max_connections() -> int:
 class ConnectionLimit:
     """Tells a server when too many connections are open, and logs it."""
 
-    def __init__(self) -> None:
-        self._most = max_connections()
+    def __init__(self, sockets_per_client: int = 1) -> None:
+        self._most = max_connections() // sockets_per_client
         self._once = LogOnce(log, _WARNING_INTERVAL_MS)
 
     def is_exceeded(self, connections: int) -> bool:

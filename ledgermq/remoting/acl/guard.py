@@ -83,7 +83,7 @@ class AccessGuard:
         guarded = ProcessorRegistry()
         guarded.fast_path = registry.fast_path
         for code, handler in registry.items():
-            guarded.add(code, self._wrap(handler))
+            guarded.add(code, handler if permission_of(code).is_open else self._wrap(handler))
         return guarded
 
     def _wrap(self, handler: Handler) -> Handler:

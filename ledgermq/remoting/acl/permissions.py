@@ -38,12 +38,14 @@ class Permission(NamedTuple):
         needs_of: what a user needs; None: it must be a Super user.
         is_audited: the server logs who has sent it.
         is_local: a server without accounts accepts it only from its own machine.
+        is_open: it needs no account.
     """
 
     needs_of: NeedsOf | None
     file_accounts: FileAccounts
     is_audited: bool = False
     is_local: bool = False
+    is_open: bool = False
 
 
 def clients(needs_of: NeedsOf) -> Permission:
@@ -77,6 +79,7 @@ def always(*needs: Need) -> NeedsOf:
 
 
 NOTHING: Final = always()
+ANYONE: Final = Permission(NOTHING, FileAccounts.ALL, is_open=True)
 ALL_TOPICS: Final = always(Need("*", Perm.LIST | Perm.GET))
 ALL_GROUPS: Final = always(Need.group("*", Perm.LIST | Perm.GET))
 # The guard adds the name of its cluster.

@@ -74,8 +74,10 @@ class _Entry(NamedTuple):
             return False
         if not self.networks:
             return True
-        address = read_host(host)
-        return address is not None and any(address in network for network in self.networks)
+        # An unverified address, "CLIENT via RELAY", gains no right and escapes no denial.
+        hosts = [host] if self.rule.decision == ALLOW else host.split(" via ")
+        addresses = filter(None, map(read_host, hosts))
+        return any(address in network for address in addresses for network in self.networks)
 
 
 class Policy:

@@ -10,6 +10,8 @@ from .base import Body
 # The clients that get write aliases, because they retry a failed send at another broker name. The
 # Go client retries at the same one.
 ALIAS_LANGUAGES = frozenset({"JAVA", "CPP"})
+# In an alias, it follows the name of the broker group; no topic has it in its name.
+ALIAS_SIGN = "@"
 # ledgermq's client, which finds a new leader by itself.
 OWN_LANGUAGE = "PYTHON"
 
@@ -76,11 +78,13 @@ class ClusterInfo(Body):
 
     Attributes:
         lmq_former_nodes: ledgermq; the former nodes that run, by address.
+        lmq_relay_addresses: ledgermq, from a relay to a tool; its address for each broker group.
     """
 
     broker_addr_table: dict[str, BrokerData] = {}
     cluster_addr_table: dict[str, list[str]] = {}
     lmq_former_nodes: dict[str, FormerNode] | None = None
+    lmq_relay_addresses: dict[str, str] | None = None
 
 
 class TopicList(Body):

@@ -31,10 +31,12 @@ class OffsetMsgId(NamedTuple):
 def pack_host(address: str) -> bytes:
     """Pack 'ip:port' or '[ip6]:port' as in records: 4 or 16 bytes of IP, 4 bytes of port.
 
+    Of an unverified address, 'client via ip:port', it packs the relay's.
+
     Raises:
         PeerError: not an IP address and a port.
     """
-    ip, _, port = address.rpartition(":")
+    ip, _, port = address.rpartition(" via ")[2].rpartition(":")
     try:
         return ip_address(ip.strip("[]")).packed + _PORT.pack(int(port))
     except (ValueError, struct.error) as e:

@@ -9,6 +9,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from ledgermq.proxy.config import read_config
 from tests.drill.kubernetes import CHART, needs
 
 pytestmark = needs()
@@ -36,6 +37,7 @@ EVERYTHING = {
     "namesrv": POD_VALUES,
     "updater": {k: v for k, v in POD_VALUES.items() if k != "topologySpreadConstraints"},
     "proxy": POD_VALUES | {"service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
+    "relay": POD_VALUES | {"enabled": True},
     "dashboard": POD_VALUES | {"enabled": True, "usersSecretName": "users"},
     "tls": {"secretName": "tls"},
     "accounts": {"secretName": "accounts"},
@@ -248,6 +250,7 @@ SECRET = {"name": "s", "key": "k"}
         ({"groups": 0}, "/groups"),
         ({"broker": {"replica": 5}}, "'replica' not allowed"),
         ({"broker": {"storage": {"size": "20GB"}}}, "/broker/storage/size"),
+        ({"relay": {"enabled": True, "service": {"type": "NodePort"}}}, "remotingAccessAddr"),
         ({"proxy": {"antiAffinity": {"host": "hard"}}}, "'required', 'preferred', 'none'"),
         ({"broker": {"secretSettings": {"a": "text"}}}, "/broker/secretSettings/a"),
         ({"retiredGroups": ["broker-g1"]}, "RaftNode"),
@@ -270,3 +273,16 @@ def test_wrong_values_are_rejected_with_their_place(helm, values, error):
     done = helm("template", "mq", values=values)
     assert done.returncode
     assert error in done.stderr
+
+
+def test_ports_of_the_relay_stay_when_a_group_is_retired(render):
+    settings = {"remotingAccessAddr": "192.0.2.7:30080"}
+    relay = {"enabled": True, "service": {"type": "NodePort"}, "settings": settings}
+    objects = render({"groups": 2, "retiredGroups": ["RaftNode00"], "relay": relay})
+    ports = objects["Service", "mqrelay"]["spec"]["ports"]
+    assert [(port["port"], port["nodePort"]) for port in ports] == [(8080, 30080), (8090, 30090)]
+    [container] = pod_of(objects["Deployment", "mqrelay"])["containers"]
+    env = {variable["name"]: variable["value"] for variable in container["env"]}
+    keys = {k.removeprefix("SETTING_"): v for k, v in env.items() if k.startswith("SETTING_")}
+    config, warnings = read_config(None, keys, env).checked()
+    assert (config.port, config.group_ports["RaftNode01"], warnings) == (8080, 8090, [])

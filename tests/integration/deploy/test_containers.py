@@ -35,7 +35,7 @@ def test_image_gets_all_packages() -> None:
 
 def test_compose_file_fits_its_schema() -> None:
     words = ["-m", "check_jsonschema", "--builtin-schema", "vendor.compose-spec"]
-    subprocess.run([sys.executable, *words, FOLDER / "compose.yaml"], check=True)
+    subprocess.run([sys.executable, *words, *FOLDER.glob("compose*.yaml")], check=True)
 
 
 @pytest.mark.parametrize("name", ["n0", "n1", "n2"])
@@ -59,3 +59,16 @@ def test_endpoints_for_grpc_clients(tmp_path: Path) -> None:
     config, warnings = read_proxy(tmp_path / "started.conf", {}, {}).checked()
     assert (config.port, warnings) == (9081, [])
     assert config.rocketmq_cluster_name == "RaftCluster"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("address", ["", "192.0.2.7:80"])
+def test_relay_advertises_the_published_address(tmp_path: Path, address: str) -> None:
+    services = yaml.safe_load((FOLDER / "compose.relay.yaml").read_text())["services"]
+    script = services["relay"]["command"][2].replace("$$", "$").rstrip()
+    env = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin", "RELAY_ADDRESS": address}
+    printed = subprocess.check_output(
+        ["sh", "-c", f"{script} -p"], cwd=tmp_path, env=env, text=True
+    )
+    expected = {"remotingListenPort=8090", f"remotingAccessAddr={address or '127.0.0.1'}"}
+    assert expected | {"enableGrpc=false"} <= set(printed.split())

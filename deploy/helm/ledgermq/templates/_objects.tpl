@@ -2,7 +2,7 @@
 Most named templates take a workload, which is a dict:
   root       the chart's context
   name       of its StatefulSet or Deployment; also the label `app`, its only selector, which must never change
-  component  namesrv, broker, updater, proxy or dashboard
+  component  namesrv, broker, updater, proxy, relay or dashboard
   values     its section of the values
   group      of a broker: the name of its group
 */}}

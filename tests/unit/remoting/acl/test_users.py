@@ -147,10 +147,10 @@ def test_user_without_rules_gets_nothing() -> None:
     guard = guard_of(User(SHOP.access_key, SHOP.secret_key))
     fields = {"topic": "T", "consumerGroup": "G", "group": "G"}
     allowed = {code for code in HANDLERS if is_allowed(guard, request(code, dict(fields)))}
-    # Their handlers check the topic, or their empty bodies name nothing.
+    # Their handlers check the topic, their empty bodies name nothing, or they grant nothing.
     assert allowed == {
         Code.END_TRANSACTION, Code.VIEW_MESSAGE_BY_ID, Code.CHECK_CLIENT_CONFIG, Code.HEART_BEAT,
-        Code.BATCH_ACK_MESSAGE, Code.UPDATE_AND_CREATE_TOPIC_LIST,
+        Code.BATCH_ACK_MESSAGE, Code.UPDATE_AND_CREATE_TOPIC_LIST, Code.RELAY_HELLO,
         Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, Code.GET_GROUPS_TO_UPDATE,
     }  # fmt: skip
     named = b'{"groupConfigList": [{"groupName": "G"}]}'

@@ -1,0 +1,20 @@
+# Adds a relay to compose.yaml: classic clients then need only localhost:8090; docs/relay.md.
+#   docker compose -f deploy/container/compose.yaml -f deploy/container/compose.relay.yaml up --build --detach --wait
+# If clients reach that port under another address, write RELAY_ADDRESS=HOST:PORT into the file .env.
+services:
+  network:
+    ports:
+      - "${HOST_IP:-127.0.0.1}:${RELAY_PORT:-8090}:${RELAY_PORT:-8090}"
+  relay:
+    image: ledgermq
+    pull_policy: never
+    network_mode: service:network
+    depends_on: [network]
+    environment: {NAMESRV_ADDR: "127.0.0.1:9876", RELAY_ADDRESS: "${RELAY_ADDRESS:-}"}
+    restart: unless-stopped
+    command:
+      - sh
+      - -c
+      - |
+        host=${HOST_IP:-127.0.0.1}
+        exec mqproxy --remoting-port ${RELAY_PORT:-8090} --remoting-address "$${RELAY_ADDRESS:-$$host}"

@@ -1,0 +1,60 @@
+"""Replaces the brokers' addresses in responses by those of the relay. No I/O."""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from ledgermq.remoting import frame
+from ledgermq.remoting.bodies.route import ALIAS_SIGN, BrokerData
+from ledgermq.remoting.codes import RequestCode as Code
+from ledgermq.remoting.message.store_host import with_store_host
+from ledgermq.remoting.names import LEADER_ID
+
+from .requests import PULLS, REPLIES, SENDS
+
+_WITH_IDS: Final = SENDS | REPLIES
+_WITH_RECORDS: Final = PULLS | {Code.POP_MESSAGE, Code.QUERY_MESSAGE, Code.VIEW_MESSAGE_BY_ID}
+_ID_FIELD: Final = b'"msgId":"'
+_OFFSET_DIGITS: Final = 16
+
+
+def group_of(broker: BrokerData) -> str:
+    """Return the broker group of a route's entry, which may be a write alias or a node name."""
+    return broker.broker_name.partition(ALIAS_SIGN)[0]
+
+
+def readdress_brokers(
+    brokers: Collection[BrokerData], addresses: Mapping[str, str], down: Collection[str]
+) -> None:
+    """Give each broker group the relay's address; one without a port keeps its own addresses.
+
+    Names and queues stay as they are, so a producer maps a key to the same queue as without the
+    relay. The relay is broker id 0 during an election too, because clients keep a route for 30 s.
+
+    Args:
+        brokers: the entries of a route, or of the list of all brokers.
+        addresses: the relay's address for each broker group.
+        down: the broker groups that have had no leader for longer than an election.
+    """
+    has_leader = any(broker.leader for broker in brokers)
+    for broker in brokers:
+        if address := addresses.get(group := group_of(broker)):
+            is_avoided = has_leader and group in down
+            number = min(broker.broker_addrs, default=LEADER_ID) if is_avoided else LEADER_ID
+            broker.broker_addrs = {number: address}
+
+
+def readdress_response(code: int, data: bytes, host: bytes) -> bytes:
+    """Put a packed host into the offset ids and records of a broker's response to request `code`.
+
+    Java's queries by id and C++'s send-backs dial that host.
+    """
+    body_at = 4 + int.from_bytes(data[1:4])
+    if code in _WITH_RECORDS:
+        return data[:body_at] + with_store_host(data[body_at:], host)
+    if code not in _WITH_IDS or _ID_FIELD not in data:
+        return data
+    before, _, rest = data[4:body_at].partition(_ID_FIELD)
+    ids, _, after = rest.partition(b'"')
+    start = host.hex().upper().encode()
+    ids = b",".join([start + one[-_OFFSET_DIGITS:] for one in ids.split(b",")])
+    return frame.json_frame(b'%b%b%b"%b' % (before, _ID_FIELD, ids, after), data[body_at:])[4:]

@@ -1,0 +1,158 @@
+"""Relays one client's requests for the name servers, and a tool's requests for single nodes."""
+
+import asyncio
+from collections.abc import Collection
+from contextlib import aclosing, suppress
+from copy import copy
+from functools import partial
+from typing import Final
+
+from ledgermq.base.errors import ConnectError, LedgerMQError
+from ledgermq.base.net.addresses import split_address
+from ledgermq.base.shared_tasks import SharedTasks
+from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, TopicList, TopicRouteData
+from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
+from ledgermq.remoting.command import RemotingCommand, next_opaque, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.relay import (
+    DIALLED_FIELD,
+    NODE_FIELD,
+    RELAY_FIELD,
+    SENT_FIELD,
+    RelayHelloRequest,
+)
+from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
+
+from .addresses import group_of, readdress_brokers
+from .context import Context, ip_of
+
+# Java's client closes a connection after 3 s without a route, and loses its held pulls.
+_NAME_SERVERS_MS: Final = 1400
+_NODE_MS: Final = 120_000
+
+
+class Lookups:
+    """The links are the client's own: a name server adapts routes to its earlier requests."""
+
+    def __init__(self, relay: Context, client: Connection) -> None:
+        self._relay = relay
+        self._client = client
+        self._links: dict[str, Connection] = {}
+        self._opening: SharedTasks[str, Connection] = SharedTasks()
+
+    async def ask_node(self, address: str, command: RemotingCommand) -> RemotingCommand:
+        """Return the response of a registered node; the relay dials no other address."""
+        directory = self._relay.directory
+        if address not in directory.group_names:
+            await directory.refresh()
+        if (group := directory.group_names.get(address)) is None:
+            return _unreachable(ConnectError(address, "no broker has registered this address"))
+        try:
+            return await self._ask(command, _NODE_MS, group, address)
+        except LedgerMQError as e:
+            return _unreachable(e)
+
+    async def ask_name_servers(self, command: RemotingCommand) -> RemotingCommand:
+        """Return a name server's response, with the relay's addresses.
+
+        Name servers do not replicate to each other, so all get an operator's change.
+        """
+        if permission_of(command.code).is_audited:
+            return await self._ask_all(command)
+        reply = await self._ask_any(command)
+        if reply.code == ResponseCode.SUCCESS:
+            reply.body = await self._readdressed(command, reply.body)
+        reply.ext[RELAY_FIELD] = "true"
+        return reply
+
+    async def _ask_any(self, command: RemotingCommand) -> RemotingCommand:
+        """Return the first success: a name server that has just started lacks topics."""
+        ask = partial(self._ask, command, _NAME_SERVERS_MS, None)
+        asked = ask_in_turn(self._relay.directory.name_servers, ask)
+        rejection, problem = None, "none responds in time"
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_NAME_SERVERS_MS / 1000) as limit, aclosing(asked):
+                async for _, outcome in asked:
+                    if isinstance(outcome, LedgerMQError):
+                        problem = str(outcome)
+                    elif outcome.code == ResponseCode.SUCCESS:
+                        return outcome
+                    else:
+                        rejection = outcome
+                        limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S)
+        remark = f"the relay reaches no name server: {problem}. Check its namesrvAddr"
+        return rejection or response(ResponseCode.SYSTEM_ERROR, remark)
+
+    async def _ask_all(self, command: RemotingCommand) -> RemotingCommand:
+        ask = partial(self._ask, command, _NAME_SERVERS_MS, None)
+        replies = [
+            response(ResponseCode.SYSTEM_ERROR, f"a name server lacks the change: {outcome}")
+            if isinstance(outcome, LedgerMQError)
+            else outcome
+            async for _, outcome in ask_in_turn(self._relay.directory.name_servers, ask, 0)
+        ]
+        return max(replies, key=lambda reply: reply.code)
+
+    async def _readdressed(self, command: RemotingCommand, data: bytes) -> bytes:
+        is_tool = NODE_FIELD in command.ext
+        body: TopicRouteData | ClusterInfo | TopicList
+        if command.code == RequestCode.GET_BROKER_CLUSTER_INFO:
+            body = ClusterInfo.decode(data)
+            addresses = await self._readdress(command, body.broker_addr_table.values())
+            body.lmq_relay_addresses = addresses if is_tool else None
+        elif command.code == RequestCode.GET_ROUTEINFO_BY_TOPIC:
+            body = TopicRouteData.decode(data)
+            await self._readdress(command, body.broker_datas)
+        elif command.code == RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_NS and not is_tool:
+            body = TopicList.decode(data)
+            group = self._relay.directory.group_names.get(body.broker_addr or "", "")
+            body.broker_addr = self._relay.addresses(self._client, None).get(group)
+        else:
+            return data
+        wants_standard = command.ext.get("acceptStandardJsonOnly") == "true"
+        return body.encode(standard=wants_standard or command.reads_standard_json)
+
+    async def _readdress(
+        self, command: RemotingCommand, brokers: Collection[BrokerData]
+    ) -> dict[str, str]:
+        """Replace the brokers' addresses, except for a tool; return the relay's by broker group."""
+        directory = self._relay.directory
+        new = set(map(group_of, brokers)) - directory.groups.keys()
+        if new and new.difference(directory.group_names.values()):
+            await directory.refresh()
+        dialled = split_address(command.ext.get(DIALLED_FIELD, ""))
+        addresses = self._relay.addresses(self._client, dialled)
+        if NODE_FIELD not in command.ext:
+            down = {name for name, group in directory.groups.items() if group.is_down}
+            readdress_brokers(brokers, addresses, down)
+        return addresses
+
+    async def _ask(
+        self, command: RemotingCommand, timeout_ms: int, group: str | None, address: str
+    ) -> RemotingCommand:
+        if self._client.closed:
+            raise ConnectError(address, "the client has disconnected")
+        link = self._links.get(address)
+        if link is None or link.closed:
+            opening = self._opening.running(address)
+            opening = opening or self._opening.start(address, self._open(address, group))
+            link = await asyncio.shield(opening)
+        own = copy(command)
+        own.opaque, own.flag = next_opaque(), 0
+        return await link.request(own, timeout_ms)
+
+    async def _open(self, address: str, group: str | None) -> Connection:
+        hello = RelayHelloRequest(client=ip_of(self._client.remote))
+        link = self._links[address] = await self._relay.dialler.open(address, hello, group)
+        return link
+
+    def close(self) -> None:
+        """Close the links."""
+        self._opening.cancel()
+        while self._links:
+            self._links.popitem()[1].abort()
+
+
+def _unreachable(error: LedgerMQError) -> RemotingCommand:
+    sent = "false" if isinstance(error, ConnectError) else "true"
+    return response(ResponseCode.SYSTEM_ERROR, f"at the relay, {error}", {SENT_FIELD: sent})
