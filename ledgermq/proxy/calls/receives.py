@@ -5,6 +5,7 @@ Normally it needs no task: the pop is written to the leader at once, and its res
 
 from collections.abc import Sequence
 from functools import partial
+from secrets import token_hex
 from typing import Final
 
 from msgspec import Struct
@@ -55,6 +56,7 @@ _FOUND: Final = pb.ReceiveMessageResponse(status=pb.Status(code=Code.OK)).Serial
 _NOT_FOUND: Final = pb.ReceiveMessageResponse(
     status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message")
 ).SerializeToString()
+_ATTEMPT_BYTES: Final = 8
 
 
 def needs_to_receive(request: ReceiveRequest) -> Sequence[Need]:
@@ -95,6 +97,9 @@ def _start(
     if header.order and header.lmq_renewable:
         client.inherited.add_topic(header.topic)
         header.attempt_id = client.inherited.attempt_id(header.attempt_id)
+    elif (header.order or by_key) and not header.attempt_id:
+        # If the leader's response is lost, the repeated pop gets the same messages.
+        header.attempt_id = token_hex(_ATTEMPT_BYTES)
     if by_key or client.kind in _LITE_KINDS:
         _check_kind(client, settings, header.topic)
         client.largest_batch = max(client.largest_batch, request.batch_size)
