@@ -15,7 +15,7 @@ from ledgermq.admin import output
 from ledgermq.admin.cluster.cuts import TopicCuts, topic_cuts
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.base.clock import wall_ms
-from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.errors import LedgerMQError, PeerError, RequestTimeoutError
 from ledgermq.base.net.addresses import join_address, split_address
 from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.findings import GroupHealth
@@ -209,11 +209,20 @@ def _addresses(info: ClusterInfo) -> set[str]:
     return {a for broker in info.broker_addr_table.values() for a in broker.broker_addrs.values()}
 
 
+def _too_slow_to_respond(facts: Facts, broker: BrokerData) -> list[str]:
+    """The addresses that time out, if `slow_nodes` names enough nodes to explain all of them."""
+    nodes, addresses = facts.nodes(broker), broker.broker_addrs.values()
+    slow = nodes.get(LEADER_ID, _SILENT).slow.keys() - {status.node for status in nodes.values()}
+    late = [a for a in addresses if isinstance(facts.statuses.get(a), RequestTimeoutError)]
+    return late if len(late) <= len(slow) else []
+
+
 def unreachable_brokers(facts: Facts) -> Iterator[Finding]:
     """Brokers whose address, or whose port for old clients, cannot be reached."""
     dead = facts.dead_machines()
+    slow = {address for group in facts.groups() for address in _too_slow_to_respond(facts, group)}
     for address, status in facts.statuses.items():
-        if _host(address) in dead:
+        if _host(address) in dead or address in slow:
             continue
         if isinstance(status, LedgerMQError) and _wants_account(status):
             yield _without_account("broker", address, status)

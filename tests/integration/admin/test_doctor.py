@@ -4,7 +4,7 @@ import pytest
 
 from ledgermq.admin.commands.doctor import CHECKS, Facts
 from ledgermq.admin.commands.doctor_consumers import notes
-from ledgermq.base.errors import ConnectError, PeerError
+from ledgermq.base.errors import ConnectError, PeerError, RequestTimeoutError
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
@@ -18,6 +18,7 @@ GONE = ConnectError("10.0.0.1:10911", "connection refused")
 LOCKED = PeerError(16, "AclException: No accessKey is configured")
 UP = {"runtime": "[ 0 days, 0 hours, 1 minutes, 0 seconds ]", "bootTimestamp": "0"}
 LEADER, FOLLOWER = "10.0.0.1:10911", "10.0.0.2:10911"
+LATE = RequestTimeoutError(FOLLOWER, 28, 2000)
 
 
 def facts_of(*args, **fields):
@@ -122,6 +123,14 @@ def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts)
         (
             {"statuses": {LEADER: {**UP, "dLegerSlow": "n1 at h:1: its fsyncs take 500 ms"}}},
             "the node n1 of g does not keep up",
+        ),
+        (
+            {"statuses": {LEADER: {**UP, "dLegerSlow": "n1 at h:1: it stalls"}, FOLLOWER: LATE}},
+            "the node n1 of g does not keep up",
+        ),
+        (
+            {"statuses": {LEADER: UP, FOLLOWER: LATE}},
+            f"the broker address {FOLLOWER} cannot be reached",
         ),
         (
             {
