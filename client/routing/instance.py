@@ -60,6 +60,8 @@ _SILENT_RETRY_S = 0.2
 CONNECT_TIMEOUT_MS = 1000
 _HEARTBEAT_TIMEOUT_MS = 3000
 _UNREGISTER_TIMEOUT_MS = 1000
+# Longer than an Ethernet packet.
+_PADDING = "-" * 2048
 
 # For the pytest fixture, which warns of clients that use another cluster.
 STARTED: "WeakSet[Instance]" = WeakSet()
@@ -456,6 +458,7 @@ class Instance:
             lmq_confirms_checks=True if self._identity else None,
             lmq_follows=True,
             lmq_relay=relay or None,
+            lmq_padding=_PADDING if relay or self._leaders.is_bypassing(address) else None,
         )
         command = request(RequestCode.HEART_BEAT, body=data.encode())
         if self._identity:

@@ -6,6 +6,9 @@ polls the name servers until its route agrees.
 If only this client cannot reach the leader, a follower becomes its *stand-in*, and has broker id 0
 in the cached routes. The follower qualifies by passing a heartbeat on to the leader. So a dead
 leader gets no stand-in, and a slave never becomes one.
+
+A link may lose only large packets. So the heartbeats that choose between the leader and a follower
+are padded. If the follower fails too, a small heartbeat is enough to use the leader again.
 """
 
 import asyncio
@@ -52,6 +55,8 @@ class LeaderWatch:
         # The last job of each kind, by the address of the node that has caused it.
         self._polls: dict[str, asyncio.Task[None]] = {}
         self._detours: dict[str, asyncio.Task[None]] = {}
+        # The unreachable leaders for which no follower has been tried yet.
+        self._undecided: set[str] = set()
 
     def role_reported(self, address: str, *, leads: bool) -> None:
         """Look for a new route if a node's role contradicts the cached one."""
@@ -77,11 +82,18 @@ class LeaderWatch:
         group, running = self._routes.group_of(address), self._detours.get(address)
         if group and self._routes.leader(group) == address and (not running or running.done()):
             self._detours[address] = self._spawn("stand-in", self._bypass(group, address))
+            if len(self._routes.nodes(group)) > 1:
+                self._undecided.add(address)
+
+    def is_bypassing(self, address: str) -> bool:
+        """Return whether this leader has a stand-in, or its first candidate has not failed yet."""
+        return address in self._undecided or address in self._routes.stand_ins
 
     def reached(self, address: str) -> None:
         """Use a node directly again."""
         if detour := self._detours.pop(address, None):
             detour.cancel()
+            self._undecided.discard(address)
             self._routes.use_stand_in(address, None)
 
     async def _bypass(self, group: str, leader: str) -> None:
@@ -94,6 +106,7 @@ class LeaderWatch:
                 break
             follower: str = stand_in or followers[turn % len(followers)]
             is_relayed = await self._relay(follower)
+            self._undecided.discard(leader)
             if is_relayed and stand_in is None:
                 log.warning(
                     "cannot reach %s, the leader of %s; using the follower %s until it responds",
@@ -103,4 +116,5 @@ class LeaderWatch:
             routes.use_stand_in(leader, stand_in)
             routes.refresh_in_background(topic)
             await asyncio.sleep(RELAY_S)
+        self._undecided.discard(leader)
         routes.use_stand_in(leader, None)

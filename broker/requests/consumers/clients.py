@@ -84,7 +84,8 @@ async def _answer_heartbeat(
             relayed = await broker.relay.to_leader(connection, command)
         leads = broker.node.ready
     header = HeartbeatResponse(is_sub_change=resend, lmq_leads=leads, lmq_relayed=relayed)
-    return response(ResponseCode.SUCCESS, ext=header.to_ext())
+    padding = (data.lmq_padding or "").encode()
+    return response(ResponseCode.SUCCESS, ext=header.to_ext(), body=padding)
 
 
 @serves(RequestCode.UNREGISTER_CLIENT)

@@ -78,6 +78,7 @@ class HeartbeatData(Body):
             that reach the producer.
         lmq_follows: ledgermq; a node of a broker group reports its role, now and after each change.
         lmq_relay: ledgermq, with `lmq_follows`; a follower passes the heartbeat on to its leader.
+        lmq_padding: ledgermq; becomes the response's body, so that both need full-size packets.
     """
 
     client_id: str = msgspec.field(name="clientID", default="")
@@ -88,6 +89,7 @@ class HeartbeatData(Body):
     lmq_confirms_checks: bool | None = None
     lmq_follows: bool | None = None
     lmq_relay: bool | None = None
+    lmq_padding: str | None = None
 
     @classmethod
     def adapt(cls, tree: object) -> object:

@@ -1,7 +1,7 @@
 """Clients leave a former leader, and use a follower while they cannot reach the leader."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from unittest.mock import patch
@@ -12,14 +12,17 @@ from ledgermq import Admin, Consumer, Producer, Reader, SimpleConsumer, Transact
 from ledgermq.base.errors import ConnectError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.client.connection import shared_connections
+from ledgermq.client.errors import ClientError
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.client import RemotingClient
+from ledgermq.remoting.connection import Connection
 from tests.support import until
 from tests.support.brokers import GROUP, Brokers, pull_all
 from tests.support.users import ROOT, SHOP, SHOP_RULES, WITH_USERS, create_user, put_rules
 
 # Below the 15 s of a held pull, and the 30 s of a route refresh.
 SOON_S = 10
+LARGE = bytes(2000)
 CHECKS = {"transaction_timeout_ms": 300, "transaction_check_interval_ms": 300}
 
 
@@ -47,6 +50,23 @@ def cut_from_clients(app: BrokerApp) -> Iterator[None]:
         for pool in shared_connections._known.pools:
             if connection := pool.client.peek(app.config.address):
                 connection.abort()
+        yield
+
+
+@contextmanager
+def losing_large_packets(apps: Iterable[BrokerApp], method: str) -> Iterator[None]:
+    """Stall a client's connection to these nodes once `method` gets more than a small packet."""
+    addresses, stalled = {app.config.address for app in apps}, set()
+    passes = getattr(Connection, method)
+
+    def losing(connection: Connection, data: bytes, **options: bool) -> None:
+        pools = shared_connections._known.pools
+        if len(data) > 1400 and connection in (p.client.peek(a) for p in pools for a in addresses):
+            stalled.add(connection)
+        if connection not in stalled:
+            passes(connection, data, **options)
+
+    with patch.object(Connection, method, losing):
         yield
 
 
@@ -168,3 +188,28 @@ async def test_send_of_a_key_waits_for_one_that_a_stand_in_still_has(group: Brok
             await asyncio.wait([second], timeout=0.2)
         await asyncio.gather(first, second)
     assert [message.body for message in await pull_all(group, "T")] == [b"0", b"1", b"2"]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("method", ["send_bytes", "data_received"])
+async def test_follower_stands_in_while_large_packets_are_lost(group: Brokers, method: str) -> None:
+    names, leader = await group.name_server(), await group.leader()
+    with losing_large_packets([leader], method):
+        async with (
+            Producer("pg", names, timeout=SOON_S) as producer,
+            SimpleConsumer("cg", "T", names, start="earliest", ordered=True) as consumer,
+        ):
+            await producer.send("T", LARGE, key="k")
+            [message] = await consumer.receive(timeout=20)
+            assert message.body == LARGE
+            assert leader.config.address in producer._instance.routes.stand_ins
+
+
+@pytest.mark.thorough
+async def test_small_sends_continue_if_all_links_lose_large_packets(group: Brokers) -> None:
+    with losing_large_packets(group.apps.values(), "send_bytes"):
+        async with Producer("pg", await group.name_server()) as producer:
+            with pytest.raises(ClientError):
+                await producer.send("T", LARGE)
+            await producer.send("T", b"small", timeout=SOON_S)
+    assert [message.body for message in await pull_all(group, "T")] == [b"small"]
