@@ -2,6 +2,7 @@
 
 from binascii import b2a_base64
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import NamedTuple, Self
 
 import msgspec
@@ -23,6 +24,13 @@ from ledgermq.remoting.names import RETRY_PREFIX
 _RETRY_SEPARATORS = {"1": "_", "2": "+"}
 
 
+@lru_cache(256)
+def _parse_pop(text: str) -> tuple[str, int, int, int, str, str, int]:
+    """Read the part of a handle that all messages of a pop from one queue share."""
+    start, pop_time, invisible_time, revive_id, retry, broker, queue_id = text.split(" ")
+    return start, int(pop_time), int(invisible_time), int(revive_id), retry, broker, int(queue_id)
+
+
 class PopHandle(NamedTuple):
     """The property POP_CK of a received message; the broker knows the message by it."""
 
@@ -38,19 +46,8 @@ class PopHandle(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Self:
         """Read a handle; ValueError for another text."""
-        start, pop_time, invisible_time, revive_id, retry, broker, queue_id, offset = text.split(
-            " "
-        )
-        return cls(
-            start,
-            int(pop_time),
-            int(invisible_time),
-            int(revive_id),
-            retry,
-            broker,
-            int(queue_id),
-            int(offset),
-        )
+        pop, _, offset = text.rpartition(" ")
+        return tuple.__new__(cls, (*_parse_pop(pop), int(offset)))
 
     def text(self) -> str:
         """Return the property's value."""
@@ -150,7 +147,7 @@ def decode_popped(
     starts = start_offsets(header)
     found: list[tuple[MessageExt, PopHandle]] = []
     for message in decode(reply.body):
-        retry = str(int(message.topic.startswith(RETRY_PREFIX)))
+        retry = "1" if message.topic.startswith(RETRY_PREFIX) else "0"
         # Java's brokers give the handles of messages that are delivered again.
         if text := message.properties.get(PropertyName.POP_CK):
             handle = PopHandle.parse(text)
@@ -188,6 +185,10 @@ def count_deliveries(reply: RemotingCommand, found: list[tuple[MessageExt, PopHa
     """
     header = PopMessageResponse.of(reply)
     before, expiries = delivery_counts(header), _counts(header.lmq_expiries)
+    if not (expiries or any(before.values())):
+        for message, _ in found:
+            message.reconsume_times = 0
+        return
     for message, handle in found:
         of_queue = before.get((handle.retry, str(message.queue_id)), 0)
         name = f"qo{message.queue_id}%{message.queue_offset}"

@@ -7,6 +7,7 @@ from ledgermq.broker.delivery.keys.hashes import Place
 from ledgermq.broker.delivery.keys.rows import key_of
 from ledgermq.broker.delivery.retries import own_copies
 from ledgermq.broker.log.history import ArchiveReadError
+from ledgermq.broker.log.stored_message import unpack_messages
 from ledgermq.broker.queues.pulls import sql_limits
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.remoting.message import decode_properties, peek_record
@@ -62,12 +63,13 @@ async def read_span(
     if records is None:
         return None
     read = range(found.next_offset - len(found.units), found.next_offset)
-    span = Span(read, [], [], without_handles(found, records), [0])
-    for offset, unit in zip(read, found.units, strict=True):
-        peek = peek_record(span.records, span.ends[-1])
-        properties = decode_properties(peek.properties)
-        span.ends.append(span.ends[-1] + peek.size)
-        span.keys.append(key := key_of(properties))
+    cleaned = without_handles(found, records)
+    keys, wanted, ends = list[str](), list[tuple[int, str, int]](), [0]
+    stored = unpack_messages(cleaned)
+    for offset, unit, (_, _, stored_ms, message) in zip(read, found.units, stored, strict=True):
+        properties, at = decode_properties(message.properties), ends[-1]
+        ends.append(at + (unit.size if cleaned is records else peek_record(cleaned, at).size))
+        keys.append(key := key_of(properties))
         if (codes is None or unit.tags_code in codes) and (sql is None or sql.matches(properties)):
-            span.wanted.append((offset, key, peek.store_timestamp_ms))
-    return span
+            wanted.append((offset, key, stored_ms))
+    return Span(read, keys, wanted, cleaned, ends)

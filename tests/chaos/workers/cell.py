@@ -34,6 +34,7 @@ class Kind(NamedTuple):
     pops: bool
     is_ordered: bool
     is_blocking: bool
+    has_batches: bool = False
 
     @property
     def consumer(self) -> str:
@@ -44,10 +45,12 @@ class Kind(NamedTuple):
         return self.pops and self.is_ordered
 
     def __str__(self) -> str:
-        return "sync." * self.is_blocking + self.consumer + "-ordered" * self.is_ordered
+        options = "-ordered" * self.is_ordered + "-batches" * self.has_batches
+        return "sync." * self.is_blocking + self.consumer + options
 
 
 KINDS = [Kind(*flags) for flags in product([False, True], repeat=3)]
+BATCH_KINDS = [kind._replace(has_batches=True) for kind in KINDS]
 
 
 class Step(NamedTuple):
@@ -111,6 +114,8 @@ class Cell:
         options |= {"kind": kind.consumer, "is_blocking": kind.is_blocking}
         options |= {"group": self.name, "topics": self.name, "nameserver": self.nameserver}
         options |= {"ordered": kind.is_ordered, "timeout": 15}
+        if kind.has_batches:
+            options.setdefault("max_size", 4)
         command = sys.executable, Path(__file__).with_name("worker.py"), json.dumps(options)
         with (self.folder / "workers.txt").open("a") as log:
             self.workers.append(subprocess.Popen(command, cwd=self.folder, stderr=log))
@@ -175,7 +180,9 @@ class Cell:
         assert len(self.dead_letters()) == dead
         assert may_repeat or [message for message, times in ended().items() if times > 1] == []
         for key in self.sent if is_ordered and self.kind.is_ordered else ():
-            numbers = [step.number for step in self.steps(key=key)]
-            if may_repeat and not self.kind.pops:  # a queue restarts at its committed offset
+            has_batches = self.kind.has_batches
+            numbers = [step.number for step in self.steps("end" * has_batches, key)]
+            # A queue restarts at its committed offset, and a key at the start of its batch.
+            if may_repeat and (has_batches or not self.kind.pops):
                 numbers = list(dict.fromkeys(numbers))
             assert numbers == sorted(numbers), key

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.testing import SyncCluster
-from tests.chaos.workers.cell import KINDS, WAIT_S, Cell, Kind
+from tests.chaos.workers.cell import BATCH_KINDS, KINDS, WAIT_S, Cell, Kind
 
 pytestmark = pytest.mark.chaos
 
@@ -243,7 +243,61 @@ def test_promise(row: Row, brokers: SyncCluster, tmp_path: Path) -> None:
     run_row(row, brokers, tmp_path)
 
 
-def test_killed_leader(brokers: SyncCluster, tmp_path: Path) -> None:
+def concurrency_of_batches(cell: Cell) -> None:
+    cell.send("abcdefghijkl", "hang")
+    cell.start(concurrency=2)
+    cell.wait_for("begin", times=2)
+    cell.wait(lambda: "book_in_" in mqadmin(cell, "doctor").stdout, "the stack")
+    assert 2 < len(cell.steps()) <= 2 * 4
+    cell.end_hangs()
+    cell.finish()
+
+
+def failure_in_a_batch(cell: Cell) -> None:
+    for key, action in zip("abcd", ["fail", "reject", "retry", "fail once"], strict=True):
+        cell.send(key, "work", action, "work", "work")
+    cell.start(max_retries=2, retry_delay=0.5)
+    cell.wait(lambda: len(cell.dead_letters()) == 2, "the dead letters")
+    cell.finish(dead=2)
+    assert cell.dead_letters() == [
+        ("a", 3, "ValueError: no such account"),
+        ("b", 1, "Reject: no order"),
+    ]
+    assert {step.failures for step in cell.steps() if step.number != 1} == {0}
+
+
+def crash_in_a_batch(cell: Cell) -> None:
+    def supervise() -> bool:
+        if not cell.workers or cell.workers[-1].poll() is not None:
+            cell.start(lease=LEASE_S, max_retries=0, max_size=20)
+        return bool(cell.dead_letters())
+
+    if not cell.kind.pops:
+        crash(cell)
+        return
+    cell.send("a", "work", "work")
+    cell.send("x", *["work"] * 10, "crash", "work")
+    cell.admin.create_group(cell.name)
+    cell.wait(supervise, "the end of the crash loop", 2 * WAIT_S)
+    cell.finish(dead=1, may_repeat=True)
+    assert len(cell.workers) <= 7
+    assert {step.failures for step in cell.steps("end")} == {0}
+
+
+BATCH_ROWS = [
+    *(concurrency_of_batches, failure_in_a_batch, more_retries_than_the_default, kill),
+    *(crash_in_a_batch, long_task, timeout, blocked_loop_after_an_await, sigterm, ctrl_c_in_run),
+    *(handler_outlasts_the_shutdown, second_signal, rolling_deploy),
+]
+
+
+@pytest.mark.parametrize("row", BATCH_ROWS)
+def test_promise_for_batches(row: Row, brokers: SyncCluster, tmp_path: Path) -> None:
+    run_row(row, brokers, tmp_path, BATCH_KINDS)
+
+
+@pytest.mark.parametrize("kinds", [KINDS, BATCH_KINDS], ids=["messages", "batches"])
+def test_killed_leader(kinds: list[Kind], brokers: SyncCluster, tmp_path: Path) -> None:
     def row(cell: Cell) -> None:
         cell.send("a", "hang", "work")
         with cell.load():
@@ -256,9 +310,9 @@ def test_killed_leader(brokers: SyncCluster, tmp_path: Path) -> None:
         cell.finish(may_repeat=True)
         assert [step.number for step in cell.steps("begin", "a")].count(0) == 1
 
-    all_work = threading.Barrier(len(KINDS), lambda: brokers.kill(brokers.leader()))
+    all_work = threading.Barrier(len(kinds), lambda: brokers.kill(brokers.leader()))
     try:
-        run_row(row, brokers, tmp_path)
+        run_row(row, brokers, tmp_path, kinds)
     finally:
         brokers.restart()
 

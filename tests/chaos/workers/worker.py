@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import ledgermq
-from ledgermq import Hooks, MessageExt, Reject, Retry, sync
+from ledgermq import BatchHandler, Hooks, MessageExt, Reject, Retry, sync
 from ledgermq.client.consumer import handler_watch
 
 BLOCK_S = 0.5
@@ -76,16 +76,48 @@ class Notes(Hooks):
         note("end", message)
 
 
-def main(kind: str, is_blocking: bool, method: str = "serve", **options: object) -> None:
+@contextmanager
+def transaction(messages: list[MessageExt]) -> Iterator[None]:
+    """Record the steps of a batch in its order; hooks would end in reverse."""
+    step = "abort"
+    for message in messages:
+        note("begin", message)
+    try:
+        yield
+        step = "end"
+    finally:
+        for message in messages:
+            note(step, message)
+
+
+def book_all_in_thread(messages: list[MessageExt]) -> None:
+    with transaction(messages):
+        for message in messages:
+            book_in_thread(message)
+
+
+async def book_all_in_task(messages: list[MessageExt]) -> None:
+    with transaction(messages):
+        for message in messages:
+            await book_in_task(message)
+
+
+def main(
+    kind: str, is_blocking: bool, method: str = "serve", max_size: int = 0, **options: object
+) -> None:
     logging.basicConfig(level="INFO", format="%(asctime)s %(process)d %(message)s")
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     handler_watch.SLOW_S = 2
     make = getattr(sync if is_blocking else ledgermq, kind)
-    consumer = make(start="earliest", deserializer=json.loads, hooks=[Notes()], **options)
-    if is_blocking:
-        getattr(consumer, method)(book_in_thread)
-    else:
-        asyncio.run(getattr(consumer, method)(book_in_task))
+    handler: object = book_in_thread if is_blocking else book_in_task
+    if max_size:
+        function = book_all_in_thread if is_blocking else book_all_in_task
+        handler = BatchHandler(function, max_size=max_size, max_wait=0.2)
+    hooks = [] if max_size else [Notes()]
+    consumer = make(start="earliest", deserializer=json.loads, hooks=hooks, **options)
+    running = getattr(consumer, method)(handler)
+    if not is_blocking:
+        asyncio.run(running)
 
 
 if __name__ == "__main__":
