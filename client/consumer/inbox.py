@@ -23,7 +23,10 @@ class Inbox(Generic[D]):
         settled: set whenever the application has finished a message.
         collect: applies the acknowledgements that the threads of a blocking consumer have queued.
         handlers: describes the messages that the program has; its argument: with their stacks.
+        collect_ms: the interval of `collect` while messages keep finishing.
     """
+
+    collect_ms = 10
 
     def __init__(self, group: str, instance: Instance, ready: ReadyQueue[D]) -> None:
         self.group = group

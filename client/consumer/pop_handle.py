@@ -22,11 +22,15 @@ from ledgermq.remoting.names import RETRY_PREFIX
 
 # The names of retry topics, by the kind in a handle. Source: KeyBuilder of RocketMQ.
 _RETRY_SEPARATORS = {"1": "_", "2": "+"}
+# mqproxy gets handles from clients, and the cache below keeps them.
+_MAX_CHARS = 1024
 
 
 @lru_cache(256)
 def _parse_pop(text: str) -> tuple[str, int, int, int, str, str, int]:
     """Read the part of a handle that all messages of a pop from one queue share."""
+    if len(text) > _MAX_CHARS:
+        raise ValueError("the handle is too long")
     start, pop_time, invisible_time, revive_id, retry, broker, queue_id = text.split(" ")
     return start, int(pop_time), int(invisible_time), int(revive_id), retry, broker, int(queue_id)
 

@@ -21,7 +21,7 @@ from ledgermq.client.stats import ConsumerStats
 
 from .inbox import Inbox
 from .leases import Leased, Leases
-from .lookahead import MAX_AHEAD, Lookahead
+from .lookahead import LEAD_MS, MAX_AHEAD, Lookahead
 from .pops import MAX_BATCH, POLL_MS, Demand, Found, Pops
 from .ready_queue import ReadyQueue
 from .shared_leases import SharedLeases, link
@@ -45,6 +45,8 @@ class PopInbox(Inbox[Leased]):
     Attributes:
         unfinished: the messages that wait for a handler, or whose handler has not returned.
     """
+
+    collect_ms = LEAD_MS // 4  # the next pop must start before the threads run out of messages
 
     def __init__(self, pops: Pops, lease_ms: int, stats: ConsumerStats) -> None:
         super().__init__(pops.group, pops.instance, ReadyQueue(SharedLeases(), self._skipped))

@@ -25,10 +25,9 @@ from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
 from .loop_thread import LoopThread
 from .message import MessageExt
 
-# While messages keep finishing, the event loop collects them at this interval.
-_COLLECT_MS = 10
-# If it has not done so for this long, the threads wait for it. This also gives it time for pulls
-# and heartbeats under gevent, where it runs only while all other threads wait.
+# If the event loop has not collected the finished messages for this long, the threads wait for it.
+# This also gives it time for pulls and heartbeats under gevent, where it runs only while all other
+# threads wait.
 _OVERDUE_MS = 30
 # A wake-up is lost if Ctrl-C interrupts the thread that passes it on.
 _MAX_SLEEP_S = 2.0
@@ -78,7 +77,8 @@ class Handoff:
         self._collect()
 
     def _plan(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(_COLLECT_MS / 1000, self._on_timer)
+        delay_s = self.inbox.collect_ms / 1000
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
         self.overdue_ms = mono_ms() + _OVERDUE_MS
 
     def _on_timer(self) -> None:

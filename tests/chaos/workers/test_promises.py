@@ -279,6 +279,7 @@ def crash_in_a_batch(cell: Cell) -> None:
     cell.send("x", *["work"] * 10, "crash", "work")
     cell.admin.create_group(cell.name)
     cell.wait(supervise, "the end of the crash loop", 2 * WAIT_S)
+    cell.send("x", "work")  # a worker handles SIGTERM only once it runs
     cell.finish(dead=1, may_repeat=True)
     assert len(cell.workers) <= 7
     assert {step.failures for step in cell.steps("end")} == {0}
