@@ -1,4 +1,4 @@
-"""Processor time of an empty Celery task on ledgermq and on Redis, in turn on the same machine.
+"""Rate and CPU time of an empty Celery task on ledgermq and on Redis, in turn on the same machine.
 
 python -m bench.celery_tasks [--tasks 3000] [--rounds 3] [--threads 16]
 
@@ -39,7 +39,7 @@ def nothing() -> None:
 
 @contextmanager
 def _ledgermq() -> Iterator[tuple[str, list[int]]]:
-    with cluster() as running:
+    with cluster({"flushDiskType": "SYNC_FLUSH"}) as running:
         processes = running._processes
         pids = [pid for node in processes.nodes if (pid := processes.pid(node))]
         yield f"ledgermq://{running.nameserver}", pids
@@ -63,7 +63,7 @@ def _family(pid: int) -> list[int]:
 
 
 def _measure(url: str, brokers: list[int], tasks: int, threads: int) -> dict[str, float]:
-    """Return µs of processor time for a task: of the sender, the worker and the brokers."""
+    """Return the rate, and µs of CPU time for a task in the sender, the worker and the brokers."""
     # An application keeps its connections, so each broker gets one of its own.
     sender = Celery("sender", broker=url)
     words = ["-A", "bench.celery_tasks", "worker", "-c", "2", "--without-gossip", "-l", "INFO"]
@@ -79,7 +79,7 @@ def _measure(url: str, brokers: list[int], tasks: int, threads: int) -> dict[str
             while os.pread(log.fileno(), 1 << 30, 0).count(text) < count:
                 if worker.poll() is not None:
                     raise SystemExit(f"the worker ended: {os.pread(log.fileno(), 10_000, 0)!r}")
-                time.sleep(0.5)
+                time.sleep(0.1)
 
         try:
             wait_for(b" ready.", 1)
@@ -87,12 +87,14 @@ def _measure(url: str, brokers: list[int], tasks: int, threads: int) -> dict[str
             wait_for(b" succeeded in ", 1)
             groups = {"sender": [os.getpid()], "worker": _family(worker.pid), "brokers": brokers}
             before = {name: sum(map(cpu_s, pids)) for name, pids in groups.items()}
+            start_s = time.monotonic()
             with ThreadPoolExecutor(threads) as pool:
                 list(pool.map(lambda _: sender.send_task(_TASK), range(tasks)))
             sender_s = cpu_s(os.getpid()) - before["sender"]
             wait_for(b" succeeded in ", tasks + 1)
             used = {name: sum(map(cpu_s, pids)) - before[name] for name, pids in groups.items()}
-            return {name: s / tasks * 1e6 for name, s in {**used, "sender": sender_s}.items()}
+            costs = {name: s / tasks * 1e6 for name, s in {**used, "sender": sender_s}.items()}
+            return costs | {"rate": tasks / (time.monotonic() - start_s)}
         finally:
             worker.terminate()
             worker.wait()
@@ -112,8 +114,9 @@ def main() -> None:
                 found[name].append(_measure(url, pids, given.tasks, given.threads))
     for name, rounds in found.items():
         parts = {part: median(used[part] for used in rounds) for part in rounds[0]}
+        rate = parts.pop("rate")
         shown = ", ".join(f"{part} {us:.0f} µs" for part, us in parts.items())
-        print(f"{name}: {sum(parts.values()):.0f} µs for a task ({shown})")
+        print(f"{name}: {rate:,.0f}/s, {sum(parts.values()):.0f} µs for a task ({shown})")
 
 
 if __name__ == "__main__":

@@ -161,7 +161,9 @@ def next_lease(
 ) -> OrderedLease:
     """Return the lease of a new pop; `last` is the previous lease of the queue or key, if any."""
     waiting = dict.fromkeys(offsets, visible_ms)
-    lease = OrderedLease(pop_ms, offsets[-1] + 1, waiting, attempt=attempt).in_state(state)
+    failed, is_given_back, is_in_progress = _FLAGS[state]
+    end = offsets[-1] + 1
+    lease = OrderedLease(pop_ms, end, waiting, 0, attempt, is_given_back, is_in_progress, failed)
     if last is None or last.first != offsets[0]:
         return lease
     history = last.history

@@ -18,6 +18,8 @@ from .renewal import Held, RenewalQueue, Renewals, Schedule
 log = get_logger(__name__)
 
 _MAX_ACKS = 1024
+# Acks wait up to this long for the previous request, and then share one.
+_GATHER_S = 0.01
 
 _Request = Callable[[], Awaitable[None]]
 
@@ -56,6 +58,7 @@ class Leases:
     Args:
         stats: counts the settlements that brokers have confirmed.
         on_settled: gets the messages of each settlement that has ended.
+        is_urgent: whether idle handlers may be waiting for acks.
 
     Attributes:
         settling: the settlements under way.
@@ -67,15 +70,18 @@ class Leases:
         lease_ms: int,
         stats: ConsumerStats,
         on_settled: Callable[[list[Leased]], None],
+        is_urgent: Callable[[], bool],
     ) -> None:
         self.lease_ms = lease_ms
         self.settling: dict[Leased, asyncio.Task[None]] = {}
         self._pops = pops
         self._stats = stats
         self._on_settled = on_settled
+        self._is_urgent = is_urgent
         self._once = pops.instance.once
-        # By topic and broker group: the acks of this loop iteration, and the task that sends them.
+        # By topic and broker group: the acks of the next request, and the task that sends them.
         self._acks: dict[tuple[str, str], tuple[list[Leased], asyncio.Task[None]]] = {}
+        self._last_acks: dict[tuple[str, str], asyncio.Task[None]] = {}
         self._queue = RenewalQueue()
         self._renewals: Renewals[MessageExt] = Renewals(
             pops.renew,
@@ -112,7 +118,7 @@ class Leases:
         self._renewals.remove_all()
 
     def acknowledge(self, leased: Leased) -> None:
-        """Acknowledge a message, in one request with the others of this loop iteration."""
+        """Acknowledge a message, in one request with the others that are ready."""
         if leased.held.is_done:
             return
         leased.held.is_done = True
@@ -131,6 +137,9 @@ class Leases:
             await self._pops.acknowledge_all(messages, timeout_ms=self.lease_ms)
             self._stats.acknowledged += len(batch)
 
+        last, self._last_acks[source] = self._last_acks.get(source), self.settling[batch[0]]
+        if not (last is None or last.done() or self._is_urgent()):
+            await asyncio.wait([last], timeout=_GATHER_S)
         self._acks.pop(source, None)
         await self._send(batch, request)
 

@@ -52,7 +52,7 @@ class PopInbox(Inbox[Leased]):
         super().__init__(pops.group, pops.instance, ReadyQueue(SharedLeases(), self._skipped))
         self.ready.is_ordered = False  # until a response is
         self.pops = pops
-        self.leases = Leases(pops, lease_ms, stats, self._settled)
+        self.leases = Leases(pops, lease_ms, stats, self._settled, self._keys_wait)
         self.unfinished: set[Leased] = set()
         # The messages that all handlers can have at once, and the empty places of running batches.
         self._capacity = self._reserved = 0
@@ -117,6 +117,9 @@ class PopInbox(Inbox[Leased]):
             self.ready.end_iteration(leased)
         self._has_room.set()
         self.settled.set()
+
+    def _keys_wait(self) -> bool:
+        return self.ready.is_ordered and not self.ready.messages
 
     def _settled(self, batch: list[Leased]) -> None:
         """Let keys continue, now that their acks are committed."""

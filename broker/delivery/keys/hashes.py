@@ -114,18 +114,16 @@ class KeyHashes:
             if block := self._blocks.get((place, number), ""):
                 self._blocks.move_to_end((place, number))
             stop = min(offsets.stop - base, _BLOCK)
-            match = block.find(code, at, stop)
-            end = stop if match < 0 else match
-            unknown = block.find(_UNKNOWN, at, end) if (place, number) in self._with_gaps else -1
-            if unknown >= 0 or end > len(block):
-                known = unknown if unknown >= 0 else max(len(block), at)
-                return Matches(found, base + known, is_cut=True)
-            offset = base + end
-            if match >= 0:
+            unknown = block.find(_UNKNOWN, at, stop) if (place, number) in self._with_gaps else -1
+            known = unknown if unknown >= 0 else min(max(len(block), at), stop)
+            while (match := block.find(code, at, known)) >= 0:
                 if len(found) == most:
-                    break
-                found.append(offset)
-                offset += 1
+                    return Matches(found, base + match)
+                found.append(base + match)
+                at = match + 1
+            if known < stop:
+                return Matches(found, base + known, is_cut=True)
+            offset = base + stop
         return Matches(found, offset)
 
     def clear(self) -> None:
