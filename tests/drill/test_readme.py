@@ -28,7 +28,7 @@ def read(reader: Reader, page: str) -> dict[str, str]:
     shown: dict[str, str] = {}
     for block in blocks_of(ROOT / page):
         if block.language == "python":
-            if lines := {"worker.py": 100, "accounts.py": 9}.get(block.file_name):
+            if lines := {"worker.py": 100, "bulk.py": 100, "accounts.py": 9}.get(block.file_name):
                 shown[block.file_name] = reader.run(block, page, stop_after_lines=lines)
             elif not block.file_name.startswith("test_"):  # test_own_programs.py runs these
                 shown[block.file_name] = reader.run(block, page)

@@ -25,7 +25,7 @@ from . import name_traffic
 from .client import Client
 from .key_rules import GROUP, QUEUES, TOPIC, KeyRules, Lease
 from .marks import Mark
-from .run_settings import has_names, has_push_consumer
+from .run_settings import has_names, has_push_consumer, has_worker
 
 if TYPE_CHECKING:
     from .group import Group
@@ -154,6 +154,9 @@ class KeyTraffic:
                 attempt_id=f"{holder}{attempt}" if is_push else "",
                 lmq_renewable=is_push or None,
             )
+            if is_push and has_worker(self._group.seed):
+                header.lmq_free, header.lmq_ahead = self._rng.choices((0, 1, 40), k=2)
+                header.lmq_batch = header.lmq_per_key
             if has_names(self._group.seed):
                 header.lmq_subscriber = f"subscriber-{number}"
                 await self._subscribe(header.lmq_subscriber, attempt)

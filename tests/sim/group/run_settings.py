@@ -106,6 +106,12 @@ def has_push_consumer(seed: int) -> bool:
     return seed // 64 % 2 == 1
 
 
+def has_worker(seed: int) -> bool:
+    """Return whether the push consumer of a run with keys pops ahead, and in batches."""
+    is_chosen = has_push_consumer(seed) and seed // 1024 % 2 == 1
+    return has_keys(seed) and is_chosen and seed not in _BEFORE_SWITCHES
+
+
 def has_names(seed: int) -> bool:
     """Return whether the keys of a run are names, whose subscribers come and go."""
     return has_keys(seed) and seed // 512 % 2 == 1 and seed not in _BEFORE_SWITCHES
