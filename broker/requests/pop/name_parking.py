@@ -1,7 +1,7 @@
 """Keeps names without a subscriber out of the subscribers' way; see `delivery/keys/parked.py`."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import compress
 from typing import Final
@@ -24,11 +24,12 @@ from ledgermq.remoting.message import decode_properties
 
 # The limit of the parked rows of all groups. Beyond half of it, only pops add any.
 MAX_PARKED: Final = 5_000_000
-_ROUND_S: Final = 1.0
+# The pause between two rounds, and the reads of a queue in one round.
+_ROUND_S, _ROUND_READS = 1.0, 32
 # The leader itself scans a queue whose cursor is further from its end.
 _MAX_UNSCANNED: Final = 4096
 # Messages or names of one step.
-_SLICE: Final = 256
+_SLICE: Final = 128
 
 # Queue offset, key and store time.
 Scanned = list[tuple[int, str, int]]
@@ -134,9 +135,10 @@ class NameParking(LeaderTask):
 
     @override
     async def _run(self) -> None:
-        version, groups = -1, list[str]()
+        version, groups, late = -1, list[str](), list[GroupQueue]()
         while True:
-            await asyncio.sleep(_ROUND_S)
+            await asyncio.sleep(0 if late else _ROUND_S)
+            late = []
             if not Feature.KEYS.is_in_use(self._metadata):
                 continue
             if version != self._metadata.settings_changes:
@@ -145,8 +147,13 @@ class NameParking(LeaderTask):
             with suppress(PeerError):  # a failed read or append; the next round repeats it
                 if groups:
                     await self.enable()
-                while any([await self._scan(queue) for queue in self._bound_queues(groups)]):
-                    pass
+                late = await self._scan_all(self._bound_queues(groups))
+
+    async def _scan_all(self, queues: Iterable[GroupQueue]) -> list[GroupQueue]:
+        """Scan the late queues in turn, for one round; return those that may still be late."""
+        for _ in range(_ROUND_READS):
+            queues = [queue for queue in queues if await self._scan(queue)]
+        return list(queues)
 
     def _bound_queues(self, groups: list[str]) -> Iterator[GroupQueue]:
         for group in filter(None, map(self._metadata.groups.get, groups)):
