@@ -10,6 +10,7 @@ import pytest
 from ledgermq import Consumer, PullConsumer, Reject, Retry, SimpleConsumer
 from ledgermq.broker.delivery.keys import leases
 from ledgermq.broker.interfaces import not_leader
+from ledgermq.broker.requests.pop import name_parking
 from ledgermq.remoting.bodies.route import BrokerData
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
@@ -246,6 +247,7 @@ async def test_names_without_a_subscriber_are_not_stuck_until_they_fill_the_rows
     site: Site, monkeypatch
 ) -> None:
     monkeypatch.setattr(leases, "MAX_ROWS", 1)
+    monkeypatch.setattr(name_parking, "MAX_PARKED", 0)
     await site.admin.create_topic("Orders", attributes={"message.type": "LITE"})
     await site.run("web", wait_for_database, kind=SimpleConsumer, keys=["c"])
     await site.producer.send("Orders", "x", key="a")
