@@ -11,9 +11,9 @@ from tests.support.cluster import Cluster, Node
 
 from . import proc
 
-_BATCH, _TIMEOUT_S = 500, 120
+_BATCH, _TIMEOUT_S = 1000, 120
 # Long enough for a sweep of the leader, and for the return of its free memory.
-_SETTLE_S = 20
+_SETTLE_S = 12
 
 
 def _name(number: int) -> str:
@@ -58,8 +58,11 @@ async def _measure(cluster: Cluster, names: int) -> None:
         _print_memory("the leader", leader)
         _print_memory("a follower", next(node for node in cluster.nodes if node is not leader))
         await _subscribe("a late subscription", consumer, _name(names // 2))
+        before = {node: proc.cpu_s(node.pid) for node in cluster.nodes if node is not leader}
         cluster.kill9(leader)
         await _subscribe("a subscription at a kill of the leader", consumer, _name(names // 3))
+        used_s = max(proc.cpu_s(node.pid) - cpu_s for node, cpu_s in before.items())
+        print(f"CPU time of the new leader until then: {used_s:.2f} s")
         await _subscribe("the next one", consumer, _name(0))
         _print_memory("the new leader", _leader(cluster))
 
