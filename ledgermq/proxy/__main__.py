@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ledgermq.base.override import override
+from ledgermq.process.daemon import tune_malloc
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading
 from ledgermq.remoting.acl.access import Access
@@ -68,6 +69,12 @@ class _Endpoint(OnePortProgram[ProxyConfig]):
                 "-bc has no effect: brokers are processes of their own. Run mqbroker -c"
             )
         return reading
+
+    @override
+    def prepare(self, reading: Reading[ProxyConfig]) -> None:
+        if reading.config.enable_remoting_relay:  # it copies whole reads, as a broker does
+            tune_malloc()
+        super().prepare(reading)
 
     @override
     def access_warnings(self, config: ProxyConfig, access: Access) -> list[str]:

@@ -3,7 +3,6 @@
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.route import ALIAS_SIGN, BrokerData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.message.store_host import with_store_host
@@ -48,13 +47,19 @@ def readdress_response(code: int, data: bytes, host: bytes) -> bytes:
 
     Java's queries by id and C++'s send-backs dial that host.
     """
-    body_at = 4 + int.from_bytes(data[1:4])
-    if code in _WITH_RECORDS:
-        return data[:body_at] + with_store_host(data[body_at:], host)
-    if code not in _WITH_IDS or _ID_FIELD not in data:
+    if code in _WITH_IDS and (at := data.find(_ID_FIELD) + len(_ID_FIELD)) >= len(_ID_FIELD):
+        return _with_ids(data, at, host.hex().upper().encode())
+    if code not in _WITH_RECORDS:
         return data
-    before, _, rest = data[4:body_at].partition(_ID_FIELD)
-    ids, _, after = rest.partition(b'"')
-    start = host.hex().upper().encode()
-    ids = b",".join([start + one[-_OFFSET_DIGITS:] for one in ids.split(b",")])
-    return frame.json_frame(b'%b%b%b"%b' % (before, _ID_FIELD, ids, after), data[body_at:])[4:]
+    body_at = 4 + int.from_bytes(data[:4])
+    return data[:body_at] + with_store_host(data[body_at:], host)
+
+
+def _with_ids(data: bytes, at: int, start: bytes) -> bytes:
+    """Replace the start of each id in the list at byte `at`."""
+    end = data.index(b'"', at)
+    if end - at == len(start) + _OFFSET_DIGITS:
+        return data[:at] + start + data[end - _OFFSET_DIGITS :]
+    ids = b",".join([start + one[-_OFFSET_DIGITS:] for one in data[at:end].split(b",")])
+    header_bytes = int.from_bytes(data[:4]) + len(ids) - (end - at)
+    return b"".join((header_bytes.to_bytes(4), data[4:at], ids, data[end:]))

@@ -12,7 +12,7 @@ from ledgermq.remoting.message.ids import pack_host
 from ledgermq.remoting.shared_limits import MemoryLimit
 
 from .directory import Directory
-from .links import Dialler
+from .links import Dialler, LinkPool
 
 
 @dataclass(slots=True)
@@ -20,6 +20,7 @@ class Context:
     """The shared parts.
 
     Attributes:
+        route_links: the links to name servers that clients share.
         memory: limits the requests that the relay keeps for a repeat.
         access_ip: the IP address of the host in `remotingAccessAddr`, if that is set.
     """
@@ -27,6 +28,7 @@ class Context:
     config: ProxyConfig
     directory: Directory
     dialler: Dialler
+    route_links: LinkPool
     tasks: Tasks
     memory: MemoryLimit
     counts: RelayCounts

@@ -1,16 +1,20 @@
 """Opens the relay's connections to brokers and name servers, its *links*."""
 
+import asyncio
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from ledgermq.base.budget import Budget
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.override import override
+from ledgermq.base.shared_tasks import SharedTasks
 from ledgermq.remoting.client import open_connection
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.command import RemotingCommand, next_opaque, request
 from ledgermq.remoting.connection import Connection, FastPath, Handler
 from ledgermq.remoting.headers.relay import RelayHelloRequest, RelayHelloResponse
 from ledgermq.remoting.shared_limits import SharedLimits
@@ -28,6 +32,14 @@ class OneHandler:
     def get(self, code: int) -> Handler | None:  # noqa: ARG002 (the code does not matter)
         """Return the handler."""
         return self.handler
+
+
+class WholeReads(Budget):
+    """Defers no frames. The size of a read bounds its work, and a timer would cost an iteration."""
+
+    @override
+    def is_over(self) -> bool:
+        return False
 
 
 class _Link(Connection):
@@ -104,6 +116,43 @@ class Dialler:
         if self.needs_accounts and not node.checks_access:
             return "mqproxy has accounts, but this broker checks none. See docs/security.md"
         return ""
+
+
+class LinkPool:
+    """A link to each server that is asked; `client` is the IP address that the links name."""
+
+    def __init__(self, dialler: Dialler, client: str = "") -> None:
+        self._dialler = dialler
+        self._hello = RelayHelloRequest(client=client)
+        self._links: dict[str, Connection] = {}
+        self._opening: SharedTasks[str, Connection] = SharedTasks()
+        self._is_closed = False
+
+    async def ask(
+        self, command: RemotingCommand, timeout_ms: int, group: str | None, address: str
+    ) -> RemotingCommand:
+        """Return a server's response to a client's request; for `group` see `Dialler.open`."""
+        if self._is_closed:
+            raise ConnectError(address, "the client has disconnected")
+        link = self._links.get(address)
+        if link is None or link.closed:
+            opening = self._opening.running(address)
+            opening = opening or self._opening.start(address, self._open(address, group))
+            link = await asyncio.shield(opening)
+        own = copy(command)
+        own.opaque, own.flag = next_opaque(), 0
+        return await link.request(own, timeout_ms)
+
+    async def _open(self, address: str, group: str | None) -> Connection:
+        link = self._links[address] = await self._dialler.open(address, self._hello, group)
+        return link
+
+    def close(self) -> None:
+        """Close the links."""
+        self._is_closed = True
+        self._opening.cancel()
+        while self._links:
+            self._links.popitem()[1].abort()
 
 
 async def greet(link: Connection, hello: RelayHelloRequest) -> RemotingCommand:

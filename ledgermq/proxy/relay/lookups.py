@@ -3,28 +3,28 @@
 import asyncio
 from collections.abc import Collection
 from contextlib import aclosing, suppress
-from copy import copy
 from functools import partial
 from typing import Final
 
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.addresses import split_address
-from ledgermq.base.shared_tasks import SharedTasks
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, TopicList, TopicRouteData
 from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
-from ledgermq.remoting.command import RemotingCommand, next_opaque, response
+from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.forwarding import max_fields_bytes
 from ledgermq.remoting.headers.relay import (
     DIALLED_FIELD,
     NODE_FIELD,
     RELAY_FIELD,
     SENT_FIELD,
-    RelayHelloRequest,
 )
 from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
+from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .addresses import group_of, readdress_brokers
 from .context import Context, ip_of
+from .links import LinkPool
 
 # Java's client closes a connection after 3 s without a route, and loses its held pulls.
 _NAME_SERVERS_MS: Final = 1400
@@ -32,13 +32,16 @@ _NODE_MS: Final = 120_000
 
 
 class Lookups:
-    """The links are the client's own: a name server adapts routes to its earlier requests."""
+    """A client shares the relay's links while it asks only for routes.
+
+    Then it needs its own, because a name server adapts routes to a connection's earlier requests.
+    """
 
     def __init__(self, relay: Context, client: Connection) -> None:
         self._relay = relay
         self._client = client
-        self._links: dict[str, Connection] = {}
-        self._opening: SharedTasks[str, Connection] = SharedTasks()
+        self._own = LinkPool(relay.dialler, ip_of(client.remote))
+        self._links = relay.route_links
 
     async def ask_node(self, address: str, command: RemotingCommand) -> RemotingCommand:
         """Return the response of a registered node; the relay dials no other address."""
@@ -48,7 +51,7 @@ class Lookups:
         if (group := directory.group_names.get(address)) is None:
             return _unreachable(ConnectError(address, "no broker has registered this address"))
         try:
-            return await self._ask(command, _NODE_MS, group, address)
+            return await self._own.ask(command, _NODE_MS, group, address)
         except LedgerMQError as e:
             return _unreachable(e)
 
@@ -57,6 +60,10 @@ class Lookups:
 
         Name servers do not replicate to each other, so all get an operator's change.
         """
+        # A name server would close the shared link after an oversized request.
+        is_small = max_fields_bytes(command) + len(command.body) < SMALL_BYTES
+        if command.code != RequestCode.GET_ROUTEINFO_BY_TOPIC or command.remark or not is_small:
+            self._links = self._own
         if permission_of(command.code).is_audited:
             return await self._ask_all(command)
         reply = await self._ask_any(command)
@@ -67,7 +74,7 @@ class Lookups:
 
     async def _ask_any(self, command: RemotingCommand) -> RemotingCommand:
         """Return the first success: a name server that has just started lacks topics."""
-        ask = partial(self._ask, command, _NAME_SERVERS_MS, None)
+        ask = partial(self._links.ask, command, _NAME_SERVERS_MS, None)
         asked = ask_in_turn(self._relay.directory.name_servers, ask)
         rejection, problem = None, "none responds in time"
         with suppress(TimeoutError):
@@ -84,7 +91,7 @@ class Lookups:
         return rejection or response(ResponseCode.SYSTEM_ERROR, remark)
 
     async def _ask_all(self, command: RemotingCommand) -> RemotingCommand:
-        ask = partial(self._ask, command, _NAME_SERVERS_MS, None)
+        ask = partial(self._own.ask, command, _NAME_SERVERS_MS, None)
         replies = [
             response(ResponseCode.SYSTEM_ERROR, f"a name server lacks the change: {outcome}")
             if isinstance(outcome, LedgerMQError)
@@ -127,30 +134,9 @@ class Lookups:
             readdress_brokers(brokers, addresses, down)
         return addresses
 
-    async def _ask(
-        self, command: RemotingCommand, timeout_ms: int, group: str | None, address: str
-    ) -> RemotingCommand:
-        if self._client.closed:
-            raise ConnectError(address, "the client has disconnected")
-        link = self._links.get(address)
-        if link is None or link.closed:
-            opening = self._opening.running(address)
-            opening = opening or self._opening.start(address, self._open(address, group))
-            link = await asyncio.shield(opening)
-        own = copy(command)
-        own.opaque, own.flag = next_opaque(), 0
-        return await link.request(own, timeout_ms)
-
-    async def _open(self, address: str, group: str | None) -> Connection:
-        hello = RelayHelloRequest(client=ip_of(self._client.remote))
-        link = self._links[address] = await self._relay.dialler.open(address, hello, group)
-        return link
-
     def close(self) -> None:
-        """Close the links."""
-        self._opening.cancel()
-        while self._links:
-            self._links.popitem()[1].abort()
+        """Close the client's own links."""
+        self._own.close()
 
 
 def _unreachable(error: LedgerMQError) -> RemotingCommand:

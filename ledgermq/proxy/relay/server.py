@@ -29,7 +29,7 @@ from ledgermq.remoting.shared_limits import MemoryLimit, SharedLimits
 from .context import Context
 from .directory import Directory
 from .group import Group
-from .links import Dialler, OneHandler
+from .links import Dialler, LinkPool, OneHandler, WholeReads
 from .lookups import Lookups
 from .requests import FOR_NAME_SERVERS, NOT_RELAYED, STOPPING, Request, failure
 from .session import Session
@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 
 _MAINTAIN_S: Final = 1.0
 _RESOLVE_S: Final = 30.0
-# The client's own, and links to a name server and three nodes.
+# The client's own, and links to three nodes and perhaps a name server.
 _SOCKETS_PER_CLIENT: Final = 5
 # A request outside a session waits in a task, whose memory nothing else limits.
 _MAX_LOOKUP_BYTES: Final = 64 << 20
@@ -54,19 +54,22 @@ class Relay:
         self._keys = None if access.own_keys else find_credentials()
         self._tasks = tasks = Tasks()
         requests, answers = config.max_partial_request_bytes, config.max_unread_answer_bytes
-        dialler = Dialler(client_tls(config.tls), SharedLimits.of(answers), access.enabled)
+        of_links = SharedLimits.of(answers, budget=WholeReads())
+        dialler = Dialler(client_tls(config.tls), of_links, access.enabled)
         self._directory = Directory(config, dialler, tasks, self._sign, self._listen)
         memory = MemoryLimit(
             requests,
             lambda client: client.backlog_bytes,
             "has open requests, and others need the memory (maxPartialRequestBytes)",
         )
-        self._context = Context(config, self._directory, dialler, tasks, memory, RelayCounts())
+        self._context = Context(
+            config, self._directory, dialler, LinkPool(dialler), tasks, memory, RelayCounts()
+        )
         self._listener = RemotingServer(
             OneHandler(self._serve, self._serve_frames),
             host=config.host,
             on_close=self._closed,
-            limits=SharedLimits.of(requests, answers),
+            limits=SharedLimits.of(requests, answers, WholeReads()),
             tls=server_tls(config.tls),
             balancers=config.balancers,
             sockets_per_client=_SOCKETS_PER_CLIENT,
@@ -116,6 +119,7 @@ class Relay:
         await asyncio.gather(*self._finishing)
         await cancel_all(*self._tasks)
         await self._listener.close()
+        self._context.route_links.close()
         while self._lookups:
             self._lookups.popitem()[1].close()
 

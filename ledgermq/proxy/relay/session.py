@@ -11,7 +11,7 @@ a request until its response arrives. When the leader changes, the session:
 import asyncio
 import logging
 from collections.abc import Callable
-from itertools import count, islice, takewhile
+from itertools import count, takewhile
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
@@ -46,13 +46,8 @@ _CHECK_S: Final = 0.1
 _MAX_AGE_MS: Final = 120_000
 _NOT_FOR_LEADERS: Final = requests.FOR_NAME_SERVERS | requests.NOT_RELAYED
 _RECORDED: Final = requests.MEMBERSHIP | {RequestCode.UNLOCK_BATCH_MQ}
+_UNUSUAL: Final = _NOT_FOR_LEADERS | _RECORDED
 _LOCK: Final = int(RequestCode.LOCK_BATCH_MQ)
-
-
-def is_for_leader(head: Head) -> bool:
-    """Whether a client's frame is a request that a session relays."""
-    names_node = head.fields is not None and head.fields.node is not None
-    return not (head.flag & RESPONSE_FLAG or head.code in _NOT_FOR_LEADERS or names_node)
 
 
 class Session:
@@ -68,6 +63,7 @@ class Session:
         # By opaque, in the order of arrival.
         self._open: dict[int, Request] = {}
         self._open_bytes = 0
+        # Whether its memory counts for the relay's limit.
         self._is_counted = False
         self._oneways = count()
         self._active: Connection | None = None
@@ -86,15 +82,16 @@ class Session:
         opened, first, now_ms, attempts = self._open, at, mono_ms(), int(link is not None)
         out: list[bytes] = []
         try:
-            for data in islice(frames, at, None):
-                if not is_for_leader(head := head_of(data)):
+            for data in frames[at:]:
+                head = head_of(data)
+                if head.fields is not None and head.fields.node is not None:
                     break
-                at += 1
                 opaque, request = head.opaque, Request(head.code, data, now_ms, attempts)
-                if head.code in _RECORDED:
-                    self._links.record(data, link)
-                if head.flag & ONEWAY_FLAG:
-                    opaque = self._number_oneway(request)
+                if head.flag or head.code in _UNUSUAL:
+                    if head.flag & RESPONSE_FLAG or head.code in _NOT_FOR_LEADERS:
+                        break
+                    opaque = self._prepare(head, request, link)
+                at += 1
                 size = len(request.data)
                 out += size.to_bytes(4), request.data
                 if request.is_oneway and attempts and request.code not in SENDS:
@@ -107,12 +104,22 @@ class Session:
             if link is not None and out:
                 link.send_bytes(b"".join(out), is_last=True)
         self._relay.counts.requests += at - first
-        self._changed.set()
-        self._limit_memory()
+        if link is None:
+            self._changed.set()
+        if self._is_counted or self._open_bytes > SMALL_BYTES or not (link and link.has_room):
+            self._limit_memory()
         return at
 
-    def _number_oneway(self, request: Request) -> int:
-        """Return an opaque for a one-way request. A send gets a response, so it can be repeated."""
+    def _prepare(self, head: Head, request: Request, link: Connection | None) -> int:
+        """Record a change of groups or locks, and return the request's opaque.
+
+        A one-way send asks for a response instead, so that it can be repeated.
+        """
+        if head.code in _RECORDED:
+            self._links.record(request.data, link)
+            self._limit_memory()
+        if not head.flag & ONEWAY_FLAG:
+            return head.opaque
         opaque = -1 - next(self._oneways) % (1 << 31)  # clients count upwards from 0
         request.is_oneway = True
         if request.code in SENDS:
@@ -121,7 +128,7 @@ class Session:
 
     def _from_broker(self, link: Connection, frames: list[bytes], at: int) -> int:
         out: list[bytes] = []
-        for received in islice(frames, at, None):
+        for received in frames[at:]:
             head = head_of(received)
             if not head.flag & RESPONSE_FLAG:
                 break
@@ -131,7 +138,8 @@ class Session:
             data = self._on_error(link, request, received) if head.code else received
             if request.is_rejected:
                 continue
-            self._forget(head.opaque)
+            del self._open[head.opaque]
+            self._open_bytes -= len(request.data) + _OVERHEAD_BYTES
             if request.code == _LOCK and not head.code:
                 self._links.membership.locked(request.data, data, mono_ms())
             elif self._store_host:
@@ -141,7 +149,8 @@ class Session:
         if out:
             self._client.send_bytes(b"".join(out), is_last=True)
         self._changed.set()
-        self._limit_memory()
+        if self._is_counted or not self._client.has_room:
+            self._limit_memory()
         return at
 
     def _on_error(self, link: Connection, request: Request, data: bytes) -> bytes:
