@@ -21,7 +21,7 @@ from ledgermq.local.chaos.faults import KINDS
 from ledgermq.local.chaos.record import RunRecord
 from ledgermq.local.chaos.report import write_report
 
-from . import long_run, suite
+from . import long_run, relayed, suite
 from .grpc_field import FAULTS
 
 OUT = click.option(
@@ -51,8 +51,8 @@ def main() -> None:
 )  # fmt: skip
 @click.option("--faults", default=suite.FAULTS, show_default=True, help="Number of faults per run.")
 @click.option(
-    "--only", multiple=True, type=click.Choice(sorted([*KINDS, *FAULTS])), metavar="FAULT",
-    help="Kind of fault; may be repeated. An unknown one lists all.",
+    "--only", multiple=True, type=click.Choice(sorted([*KINDS, *FAULTS, *relayed.FAULTS])),
+    metavar="FAULT", help="Kind of fault; may be repeated. An unknown one lists all.",
 )  # fmt: skip
 @click.option("--grpc", is_flag=True, help="Add gRPC clients, two proxies, and their faults.")
 @OUT

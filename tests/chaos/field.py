@@ -5,15 +5,17 @@ import struct
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from ledgermq.local.chaos import field
 from ledgermq.local.chaos.toxiproxy import ToxiproxyServer
 from ledgermq.local.chaos.toxiproxy_program import MODULE, VERSION
-from ledgermq.local.layout import Node
+from ledgermq.local.layout import Node, relay
 from ledgermq.local.settings import LOCAL_HOST
 from tests.support import go
 from tests.support.cluster import ROOT
+from tests.support.ports import reserve_port
 
 WRAP = Path(__file__).parent / "wrap"
 # Read by wrap/sitecustomize.py: error of the wall clock and additional time of a sync, in ms.
@@ -39,6 +41,9 @@ class Field(field.Field):
     ) -> None:
         super().__init__(folder, server, size=size, extra_conf=CONF + conf)
         self.server = server
+        # It dials through the clients' links.
+        dialled = self.name_servers_for(field.CLIENTS)
+        self.relay = replace(relay(self.settings), port=reserve_port(-2, 2), name_servers=dialled)
         for node in self.brokers:
             node.store.mkdir(parents=True)
             self.machine_of(node).write_bytes(LAYOUT.pack(0, 0))
@@ -61,6 +66,11 @@ class Field(field.Field):
         except BaseException:
             self.stop()
             raise
+
+    def start_relay(self) -> None:
+        """Add the relay to the running nodes."""
+        self.nodes.append(self.relay)
+        assert self.restart(self.relay)
 
     def stop(self) -> list[Node]:
         """Stop all nodes and unmount the small disk."""

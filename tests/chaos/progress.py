@@ -11,11 +11,12 @@ from ledgermq.local.chaos.faults import Kind, Victims
 from ledgermq.local.chaos.nemesis import Nemesis
 from ledgermq.remoting.bodies.route import NO_VOTE
 
+from . import relayed
 from .faults_machine import CLOCK_STEP
 
 # More than the workload has in flight when a fault begins.
 ANSWERS = 100
-HARMLESS = {"name server forgets", CLOCK_STEP}
+HARMLESS = {"name server forgets", CLOCK_STEP, *relayed.FAULTS}
 # Each of their victims is a sick node.
 OF_NODES = {
     *("kill the leader", "kill a follower", "kill some at random", "kill all", "lost store"),
@@ -49,6 +50,10 @@ def has_healthy_majority(nodes: int, without_vote: set[str], faults: dict[str, V
 
 class ProgressNemesis(Nemesis):
     """Holds each fault that leaves a healthy majority until that majority has stored messages."""
+
+    def add_relay_faults(self, kinds: Sequence[str] | None) -> None:
+        """Also draw the faults of the relay, or those of them that `kinds` names."""
+        self._kinds += [k for k in relayed.FAULTS.values() if kinds is None or k.name in kinds]
 
     @override
     def bring(

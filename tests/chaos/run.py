@@ -26,6 +26,7 @@ from .grpc_load import GrpcLoad
 from .grpc_nemesis import GrpcNemesis, grpc_clients, users
 from .history import History, Outcome, Queue
 from .progress import ProgressNemesis
+from .relayed import RelayedClients
 from .replicas import read_all, topics_of
 from .workload import QUEUES, READERS, TOPIC, Workload
 
@@ -88,6 +89,7 @@ def run(
             again = f"python -m tests.chaos run --grpc --seed {plan.seed:#x} --faults {plan.faults}"
         record = RunRecord(plan.seed, tuple(field.names), time.monotonic_ns(), again=again)
         history = history or History()
+        field.start_relay()
         try:
             with ExitStack() as stack:
                 load = None
@@ -123,15 +125,22 @@ async def _run_clients_and_faults(
     )
     arguments = field, rng, record, plan.kinds
     nemesis = GrpcNemesis(*arguments, load) if load else ProgressNemesis(*arguments)
+    nemesis.add_relay_faults(plan.kinds)
+    relayed = RelayedClients(field, history.awaited)
     async with asyncio.timeout(20):
         for topic in (*TOPICS, senders.TOPIC):
             await until(lambda topic=topic: workload.make_topic(topic, QUEUES), 20, topic)
     async with _running(
-        workload.read("reader 1"), workload.read("reader 2"), workload.deferred.answer_checks()
+        workload.read("reader 1"),
+        workload.read("reader 2"),
+        workload.deferred.answer_checks(),
+        relayed.pull(),
+        relayed.pop(),
     ):
         async with (
             _running(workload.come_and_go()),
             _running(senders.send_keys(history.awaited, clients)),
+            _running(relayed.send()),
             _running(senders.send_tasks(history.awaited, clients)),
             _running(*(j() for j in workload.jobs().values())),
         ):
@@ -149,6 +158,7 @@ async def _run_clients_and_faults(
                 await asyncio.to_thread(step)
             history.awaited.calls += load.calls
         await _all_delivered(history)
+        await relayed.await_deliveries(DELIVERY_S)
     topics = senders.TOPIC, senders.TASKS, *([grpc_load.TOPIC] if load else [])
     history.awaited.records = await asyncio.to_thread(senders.read_records, clients, topics)
     caller = Caller(clients)

@@ -20,14 +20,14 @@ _KEYS = 4
 _TIMEOUT_S = 15
 _PAUSE_S = 0.02
 # Celery wraps a task's argument.
-_BODY = re.compile(rb"(python\d|key\d|celery)_\d+")
+_BODY = re.compile(rb"(python\d|relayed\d|key\d|celery)_\d+")
 
 
 def _bodies(key: str) -> Iterator[str]:
     return (f"{key}_{number // 2}" for number in count())
 
 
-async def send_keys(log: CallLog, name_servers: str) -> None:
+async def send_keys(log: CallLog, name_servers: str, prefix: str = "python") -> None:
     """Send the messages of several keys through one producer, until cancelled."""
 
     async def send(key: str) -> None:
@@ -44,7 +44,7 @@ async def send_keys(log: CallLog, name_servers: str) -> None:
 
     async with Producer("calls", name_servers) as producer, asyncio.TaskGroup() as tasks:
         for number in range(_KEYS):
-            tasks.create_task(send(f"python{number}"))
+            tasks.create_task(send(f"{prefix}{number}"))
 
 
 async def send_tasks(log: CallLog, name_servers: str) -> None:
@@ -71,8 +71,8 @@ async def send_tasks(log: CallLog, name_servers: str) -> None:
 
 
 def have_begun(log: CallLog) -> bool:
-    """Whether each key and Celery have had a successful call."""
-    return len({call.key for call in log.calls if call.is_acknowledged}) > _KEYS
+    """Whether Celery and each key, direct and relayed, have had a successful call."""
+    return len({call.key for call in log.calls if call.is_acknowledged}) > 2 * _KEYS
 
 
 def read_records(name_servers: str, topics: Iterable[str]) -> dict[int, str]:

@@ -26,7 +26,12 @@ COMBINED_SEEDS, COMBINED_SEEDS_PER_JOB = range(20), 10
 SMALL_CASES_NODES = 4
 
 # Files whose tests assert a latency.
-_ALONE = {"tests/interop/test_java_failover.py", "tests/chaos/test_silent_hosts.py"}
+_ALONE = {
+    "tests/interop/relay/test_cost.py",
+    "tests/interop/relay/test_drill.py",
+    "tests/interop/test_java_failover.py",
+    "tests/chaos/test_silent_hosts.py",
+}
 # Files that would take over ten minutes -> the number of jobs that share their tests.
 _SPLIT = {
     "tests/drill/kubernetes/test_pods.py": 3,

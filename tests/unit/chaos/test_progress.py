@@ -9,7 +9,7 @@ from ledgermq.local.chaos import nemesis
 from ledgermq.local.chaos.faults import KINDS
 from ledgermq.local.chaos.record import RunRecord
 from ledgermq.local.errors import TrialError
-from tests.chaos import progress, run
+from tests.chaos import progress, relayed, run
 
 FIELD = SimpleNamespace(links={"n0-n1": None}, brokers=[None] * 3)
 
@@ -30,7 +30,7 @@ def test_healthy_majority(nodes, without_vote, faults, expected) -> None:
 
 
 def test_lists_name_faults_of_the_catalogue() -> None:
-    assert KINDS.keys() >= progress.OF_NODES | progress.OF_LINKS | progress.HARMLESS
+    assert {*KINDS, *relayed.FAULTS} >= progress.OF_NODES | progress.OF_LINKS | progress.HARMLESS
 
 
 def test_stuck_majority_fails_the_run(monkeypatch) -> None:
