@@ -71,6 +71,7 @@ async def sync_lite_subscription(
             raise
         code = Code.TOO_MANY_NAMES if e.remark.startswith(OVER_QUOTA) else Code.BAD_REQUEST
         raise Rejection(code, e.remark) from e
+    client.has_sent_names = True
     return pb.SyncLiteSubscriptionResponse()
 
 

@@ -102,7 +102,11 @@ def query_assignment(caller: Caller, query: Query, responder: Responder) -> None
             inherited.add_topic(topic)
         count = None if settings.consume_message_orderly else 1
         if settings.is_ordered_by_key:
-            count = assignment_count(caller.traits, settings, caller.consumer(group).largest_batch)
+            consumer = caller.consumer(group)
+            if consumer.would_lose_assignment:
+                reason = "the lite consumer is still starting; its next request gets an assignment"
+                raise Rejection(Code.TOO_MANY_REQUESTS, reason)
+            count = assignment_count(caller.traits, settings, consumer.largest_batch)
         is_small = _is_small(query, len(queues) * (count or 1))
         encode = _encode_assignments if is_small else _encode_assignments.__wrapped__
         responder.finish((encode(query.data, queues, count),), _OK)

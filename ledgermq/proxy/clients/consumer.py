@@ -37,6 +37,8 @@ log = get_logger(__name__)
 _MISSED_HEARTBEAT_MS: Final = (15_000, 35_000)
 # The number of messages that the warning about a vanished consumer names.
 _MAX_NAMED: Final = 8
+# A consumer that has sent no names after this time has started at another mqproxy.
+_MAX_START_MS: Final = 15_000
 
 # The handlers for brokers' requests to a consumer, by request code.
 ConsumerHandlers = Mapping[int, Callable[["Consumer", Connection, RemotingCommand], HandlerResult]]
@@ -50,6 +52,7 @@ class Consumer(Client):
         subscriptions: by topic.
         is_ordered: its consumer group is a FIFO group.
         kind: its client type; 0 while this mqproxy has not seen its settings.
+        has_sent_names: a lite consumer has completed a change of its names.
         largest_batch: the most messages that it has asked for in a group by key.
         is_bulky: the last response to its pops was large, so the next one must delay nobody else.
         created_ms: the time of its first call, in ms since 1970.
@@ -74,7 +77,7 @@ class Consumer(Client):
         super().__init__(client_id, traits, group, shared)
         self.calls = shared.upstream.calls
         self.subscriptions: dict[str, Subscription] = {}
-        self.is_ordered = self.is_bulky = False
+        self.is_ordered = self.is_bulky = self.has_sent_names = False
         self.kind = self.largest_batch = 0
         self._names: SubscribedNames | None = None
         self.created_ms = wall_ms()
@@ -91,6 +94,13 @@ class Consumer(Client):
     def upgrade(self) -> str:
         """See `Traits.upgrade`, which concerns only push consumers."""
         return self.traits.upgrade if self.kind in (PUSH, LITE_PUSH) else ""
+
+    @property
+    def would_lose_assignment(self) -> bool:
+        """See `Traits.loses_early_assignments`."""
+        is_affected = self.traits.loses_early_assignments and self.kind == LITE_PUSH
+        is_running = self.has_sent_names or self.largest_batch > 0
+        return is_affected and not is_running and wall_ms() - self.created_ms < _MAX_START_MS
 
     def serve(self, connection: Connection, command: RemotingCommand) -> HandlerResult:
         """Handle a broker's request."""

@@ -31,6 +31,8 @@ class Traits(Struct, frozen=True, gc=False):
         splits_fifo_responses: a FIFO consumer handles the keys of a response in parallel.
         omits_lite_renewal: its lite push consumer asks for no renewals, and makes none. Only the
             attempt id distinguishes its receives from those of a simple consumer.
+        loses_early_assignments: its lite push consumer ignores an assignment for over a minute if
+            that arrives before the response to its first list of names.
         polls_in_threads: each open receive takes a thread of a pool, which may have only five.
         drains_first: at a shutdown, it finishes its prefetched messages before it reports its end.
             Others handle them afterwards, and cannot acknowledge them.
@@ -48,6 +50,7 @@ class Traits(Struct, frozen=True, gc=False):
     prefetches: bool = False
     splits_fifo_responses: bool = False
     omits_lite_renewal: bool = False
+    loses_early_assignments: bool = False
     polls_in_threads: bool = False
     drains_first: bool = False
     upgrade: str = ""
@@ -64,7 +67,7 @@ _PYTHON: Final = replace(
 # workarounds of the last known one, and a client without a version gets those of the oldest.
 _TABLE: Final = (
     replace(_JAVA, drains_first=False, upgrade="rocketmq-client-java 5.0.8"),
-    replace(_JAVA, version=(5, 0, 8)),
+    replace(_JAVA, version=(5, 0, 8), loses_early_assignments=True),
     replace(
         _PYTHON, polls_in_threads=True, drains_first=False, upgrade="rocketmq-python-client 5.1.2"
     ),

@@ -129,6 +129,20 @@ async def test_the_lease_of_a_lite_push_consumer_of_go_outlasts_its_invisible_ti
 
 
 @thorough
+async def test_a_lite_push_consumer_of_java_gets_assignments_only_after_its_start(tmp_path):
+    java = {"headers": library("JAVA 5.2.2")}
+    async with Endpoint(tmp_path) as endpoint:
+        await create(endpoint, LITE)
+        settings = pb.Settings(client_type=5, subscription={"group": G})
+        with endpoint.telemetry(settings, **java) as stream:
+            await stream.command()
+            early = await endpoint.ask("QueryAssignment", topic=T, group=G, **java)
+            await endpoint.ask("SyncLiteSubscription", topic=T, group=G, action=2, **java)
+            late = await endpoint.ask("QueryAssignment", topic=T, group=G, **java)
+    assert (early.status.code, len(late.assignments)) == (42900, 1)
+
+
+@thorough
 async def test_long_polls_leave_an_old_python_client_a_thread(tmp_path):
     async with Endpoint(tmp_path) as endpoint:
         await create(endpoint, "")
