@@ -104,7 +104,6 @@ def consume(
         lite = LitePushConsumer(CONFIGURATION, group, topic, listener, **TLS)
         lite.startup()
         lite.subscribe_lite(name)
-        lite.subscribe_lite_all()  # the first call has sent each letter as a name
         return lite
     consumer = PushConsumer(CONFIGURATION, group, listener, {topic: wanted}, **TLS)
     consumer.startup()

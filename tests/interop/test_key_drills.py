@@ -56,7 +56,7 @@ def create(cluster: Cluster, topic: str, *, is_lite: bool) -> None:
     bound = f"+lite.bind.topic={topic}"
     lite = {"shared": bound, "exclusive": f"{bound},+lite.sub.model=Exclusive"}
     lite["all"] = f"{bound},+lite.sub.wildcard=true"
-    lines = [f"updateTopic -t {topic} -r 4 -w 4 -a +message.type={'LITE' if is_lite else 'FIFO'}"]
+    lines = [f"updateTopic -t {topic} -a +message.type={'LITE' if is_lite else 'FIFO'}"]
     for name, attributes in (lite if is_lite else {"keys": "+order.by=key"}).items():
         lines.append(f"updateSubGroup -g {topic}{name} --attributes {attributes}")
     for line in lines:

@@ -141,10 +141,14 @@ EACH_WAY = [
 def test_each_kind_of_message(cluster: Cluster, clients: Clients, way: str, name: str) -> None:
     session, case, topic = clients(way), CASES[name], f"{name}_{way}"
     create(cluster, topic, case.kind, retries=1 if case.dead else 16)
-    session.run(f"{case.consumer},as={topic},topic={topic},group=G_{topic}")
+    consume = f"{case.consumer},as={topic},topic={topic},group=G_{topic}"
+    if case.kind != "FIFO":
+        session.run(consume)
     for kind, bodies in case.sends.items():
         session.run(f"send,as={topic}-{kind},topic={topic},kind={kind},bodies={bodies}")
         assert session.report.of("error", f"{topic}-{kind}") == []
+    if case.kind == "FIFO":  # a backlog lets one response hold a failing message and its successor
+        session.run(consume)
 
     def found() -> list[tuple[str, int]]:
         return [(e["body"], e["attempt"]) for e in session.report.of("received", topic)]
@@ -165,6 +169,8 @@ def test_each_kind_of_message(cluster: Cluster, clients: Clients, way: str, name
         assert bodies[int(event["number"])] == event["body"]
     if case.kind == "FIFO":
         assert_order(received(session, topic))
+        of_one_key = [body for body, _ in found() if body in ("refused", "dead")]
+        assert of_one_key == ["refused", "refused", "dead", "dead"]
 
 
 def received(session: Session, *steps: str) -> list[Event]:

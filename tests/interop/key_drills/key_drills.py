@@ -1,7 +1,4 @@
-"""`KeyDrills.java` for the official gRPC client for Python, as far as that has the features.
-
-Names have one letter, because its `subscribe_lite` subscribes to each letter of a longer one.
-"""
+"""`KeyDrills.java` for the official gRPC client for Python, as far as that has the features."""
 
 import os
 import queue
@@ -29,6 +26,7 @@ Misc.get_local_ip = staticmethod(lambda: "127.0.0.1")
 ENDPOINT, TOPIC, DRILL = sys.argv[1:]
 CONFIGURATION = ClientConfiguration(ENDPOINT, Credentials(), request_timeout=20)
 PATIENCE_S, QUIET_S = 40, 1
+PREFIX = "session-"
 PRODUCER = Producer(CONFIGURATION, (TOPIC,))
 
 
@@ -36,7 +34,7 @@ def send(bodies: str) -> None:
     for body in bodies.split():
         message = Message()
         message.topic, message.body = TOPIC, body.encode()
-        setattr(message, "lite_topic" if DRILL == "lite" else "message_group", body[:-1])
+        setattr(message, "lite_topic" if DRILL == "lite" else "message_group", PREFIX + body[:-1])
         PRODUCER.send(message)
 
 
@@ -65,7 +63,7 @@ class Heard(MessageListener):
         consumer = LitePushConsumer(CONFIGURATION, TOPIC + group, TOPIC, self)
         consumer.startup()
         for name in names:
-            consumer.subscribe_lite(name)
+            consumer.subscribe_lite(PREFIX + name)
         return consumer
 
 
@@ -76,7 +74,7 @@ def lite() -> None:
     print(f"sent before the subscription: [{one.take(2)}]")
     send("a3 a4 b1")
     print(f"a3 fails once: [{one.take(4)}]")
-    first.unsubscribe_lite("a")
+    first.unsubscribe_lite(f"{PREFIX}a")
     send("a5")
     print(f"after unsubscribing: [{one.take(0)}]")
     two.subscribe("shared", "a")
