@@ -27,6 +27,7 @@ SMALL_CASES_NODES = 4
 
 # Files whose tests assert a latency.
 _ALONE = {
+    "tests/interop/workers/test_table.py",
     "tests/interop/relay/test_cost.py",
     "tests/interop/relay/test_drill.py",
     "tests/interop/test_java_failover.py",
