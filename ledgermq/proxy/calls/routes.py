@@ -68,7 +68,9 @@ def query_route(caller: Caller, query: Query, responder: Responder) -> None:
     They name the endpoints from the request, which the client can reach even through NAT or a load
     balancer.
     """
-    metadata, topic = caller.endpoint.metadata, query.topic
+    metadata, clients, topic = caller.endpoint.metadata, caller.endpoint.clients, query.topic
+    if not clients.find(caller.client_id, caller.keys):
+        clients.starting.put(caller.remote, caller.client_id)
 
     def respond(route: TopicRoute, types: tuple[int, ...]) -> None:
         read, write = route.read_queues, route.write_queues

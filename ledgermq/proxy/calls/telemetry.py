@@ -92,6 +92,8 @@ def _register_producer(caller: Caller, remote: str, topics: set[str], accounts: 
     client = caller.producer()
     client.may_send = lambda t: accounts.allows(caller.keys, remote, Need.topic(t, Perm.PUB))
     client.publish(topics)
+    if caller.endpoint.clients.starting.pop(remote, None) == client.id:
+        client.history.client_started(remote)
     return client
 
 

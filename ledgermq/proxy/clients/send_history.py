@@ -9,7 +9,8 @@ from ledgermq.client.result import MessageQueue
 
 from .traits import Traits
 
-# The first sends of a connection may be retries of calls to an mqproxy that has died.
+# The first sends of a connection may be retries of calls to an mqproxy that has died. Their
+# lookup triples the leader's CPU time for a send.
 _FIRST_MS, _FIRST_SENDS = 5000, 4096
 _MAX_CONNECTIONS: Final = 64
 _MAX_IDS, _MAX_ID_CHARS = 1024, 128
@@ -46,6 +47,11 @@ class SendHistory:
         self._connections = LastEntries[str, _FirstSends](_MAX_CONNECTIONS)
         # By connection and message id: until when a further call cannot be a retry.
         self._deadlines = LastEntries[tuple[str, str], float](_MAX_IDS)
+
+    def client_started(self, remote: str) -> None:
+        """Record that a connection is the client's first, so that it begins with no retries."""
+        if not self._connections:
+            self._connections.put(remote, _FirstSends(0, left=0))
 
     def common_fields(self, remote: str) -> RetryFields | None:
         """Return the fields of a connection's sends that are not `unsure`; None: call `start`."""

@@ -5,6 +5,7 @@ from typing import Final, TypeVar
 
 from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.last_entries import LastEntries
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import Tasks
@@ -25,10 +26,16 @@ log = get_logger(__name__)
 C = TypeVar("C", bound=Client)
 
 _CHECK_S: Final = 5.0
+_MAX_STARTING: Final = 4096
 
 
 class Clients:
-    """Creates clients at their first call, and drops them when they leave or fall silent."""
+    """Creates clients at their first call, and drops them when they leave or fall silent.
+
+    Attributes:
+        starting: by connection, the unknown client that has asked for a route there. A client
+            that starts does that, and then sends its settings; one that reconnects has its routes.
+    """
 
     def __init__(
         self,
@@ -37,6 +44,7 @@ class Clients:
         producer_handlers: ProducerHandlers,
         consumer_handlers: ConsumerHandlers,
     ) -> None:
+        self.starting = LastEntries[str, str](_MAX_STARTING)
         self._config = config
         self._tls = tls
         self._producer_handlers = producer_handlers

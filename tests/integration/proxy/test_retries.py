@@ -3,6 +3,7 @@
 import pytest
 
 from ledgermq.proxy.clients import send_history
+from ledgermq.proxy.schema import pb
 from tests.support.brokers import behind_its_commits, pull_all
 from tests.unit.proxy.endpoint import Endpoint, message
 
@@ -32,6 +33,21 @@ async def test_retry_through_another_proxy(tmp_path):
         assert here
         assert there
         assert sorted(m.body for m in here + there) == bodies
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("starts", [True, False], ids=["starts", "reconnects"])
+async def test_only_a_client_that_reconnects_begins_with_retries(tmp_path, starts):
+    route = {"topic": {"name": "T"}, "endpoints": {"addresses": [{"host": "far", "port": 9}]}}
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        if starts:
+            await endpoint.ask("QueryRoute", **route)
+        with endpoint.telemetry(pb.Settings(client_type=1, publishing={})) as stream:
+            await stream.command()
+            (client,) = endpoint.app._clients.all()
+            assert client.history.start(stream.remote, "id", 1, 9) == (True, not starts)
+            assert client.history.start("another:1", "id", 1, 9).again
 
 
 @pytest.mark.thorough
