@@ -18,6 +18,7 @@ from ledgermq.base.errors import (
     RequestTimeoutError,
 )
 from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import (
@@ -58,6 +59,8 @@ _FOR_LEADERS = frozenset(
 )
 _FOR_NAME_SERVERS = frozenset(code for code in RequestCode if code.row.where is Where.NAME_SERVER)
 _STATUS_MS = 1000
+# A relay responds within this time even if its name servers do not.
+_DETECTION_S = 2.0
 
 T = TypeVar("T")
 B = TypeVar("B", bound=Body)
@@ -107,6 +110,8 @@ class Session:
         self._stand_ins: dict[str, str] = {}
         # The name servers that are relays; they also carry the requests for brokers.
         self._relays: set[str] = set()
+        self._needs_detection = bool(name_servers)
+        self._detecting = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         return self
@@ -318,11 +323,12 @@ class Session:
         Raises:
             ConnectError, ConnectionLostError, RequestTimeoutError: no reply.
         """
+        await self._detect_relay()
         if code not in _FOR_LEADERS:
-            return await self._ask_node(address, _command(code, header, body), timeout_ms)
+            return await self._request(address, _command(code, header, body), timeout_ms)
         if (follower := self._stand_ins.get(address)) is None:
             try:
-                return await self._ask_node(address, _command(code, header, body), timeout_ms)
+                return await self._request(address, _command(code, header, body), timeout_ms)
             except ConnectError:
                 if (follower := await self._follower_of(address)) is None:
                     raise
@@ -333,24 +339,14 @@ class Session:
             self._stand_ins.pop(address, None)
             raise
 
-    async def _ask_node(
-        self, address: str, command: RemotingCommand, timeout_ms: int | None
-    ) -> RemotingCommand:
-        """Ask a broker. A command that names one has not yet learned of a relay."""
-        may_have_relay = bool(self._name_servers) and not (
-            self._relays or self._client.peek(self.name_server)
-        )
-        try:
-            return await self._request(address, command, timeout_ms)
-        except ConnectError:
-            if not may_have_relay:
-                raise
-            with suppress(LedgerMQError):
-                probe = request(RequestCode.GET_BROKER_CLUSTER_INFO)
-                await self._request(self.name_server, probe, _STATUS_MS)
-            if not self._relays:
-                raise
-        return await self._request(address, command, timeout_ms)
+    async def _detect_relay(self) -> None:
+        """Ask a name server before the first broker, whose address may lead elsewhere from here."""
+        async with self._detecting:
+            if self._needs_detection:
+                probe = self._ask_all(RequestCode.GET_BROKER_CLUSTER_INFO, None, b"")
+                with suppress(LedgerMQError):
+                    await wait_up_to(_DETECTION_S, probe)
+                self._needs_detection = False
 
     async def _follower_of(self, leader: str) -> str | None:
         """Return a node that reports that it follows this leader; a slave never does."""
@@ -387,8 +383,7 @@ class Session:
             return answer if answer.code in accept else require_success(answer)
         except Unreachable as e:
             advice = f"See which brokers run: mqadmin clusterList -n {self.name_server}"
-            if isinstance(e, ConnectError) and not self._relays:
-                advice += f". If it runs, this machine cannot reach its brokerIP1. {RELAY_ADVICE}"
+            advice += self.address_advice(e)
             raise AdminError(f"the broker {address} does not respond: {e}", advice) from e
         except PeerError as e:
             if e.remark.startswith(NOT_LEADER):
@@ -401,6 +396,12 @@ class Session:
                 f"the broker {address} refused: {e}",
                 f"Check the command's values and the log of the broker {address}.",
             ) from e
+
+    def address_advice(self, error: Exception) -> str:
+        """Return sentences to append to an error's advice if a broker accepts no connection."""
+        if isinstance(error, ConnectError) and not self._relays:
+            return f". If it runs, this machine cannot reach its brokerIP1. {RELAY_ADVICE}"
+        return ""
 
     async def read(self, address: str, code: int, kind: type[B], header: Header | None = None) -> B:
         """Like `call_broker`; return the response's body."""
@@ -427,6 +428,7 @@ class Session:
         if not (is_relayed or is_broker) and reply.field(RELAY_FIELD):
             self._relays.add(address)
             return await self._request(address, command, timeout_ms)
+        self._needs_detection = False
         if sent := reply.field(SENT_FIELD):
             error = ConnectionLostError if sent == "true" else ConnectError
             raise error(address, reply.remark or "")

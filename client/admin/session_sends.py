@@ -74,7 +74,7 @@ async def send(session: Session, spec: SendSpec, target: Target | None = None) -
 
     Without a `target`, each attempt chooses one from the topic's route.
     """
-    problem = ""
+    problem = advice = ""
     for attempt in range(_TRIES):
         if attempt:
             await asyncio.sleep(_RETRY_PAUSE_S)
@@ -82,12 +82,12 @@ async def send(session: Session, spec: SendSpec, target: Target | None = None) -
             chosen = target or choose_target(await _sending_route(session, spec.topic), spec)
             return await put(session, chosen, spec)
         except (ConnectError, _NoLeaderError) as e:
-            problem = str(e)
+            problem, advice = str(e), session.address_advice(e)
         except PeerError as e:
             # The reply of a leader that stepped down before a majority had the message.
             if e.code == ResponseCode.SYSTEM_ERROR:
                 raise _outcome_unknown(session, spec, e) from e
-            problem = f"refused: {e}"
+            problem, advice = f"refused: {e}", ""
             if e.code == ResponseCode.NO_PERMISSION:
                 raise AdminError(
                     f"the message was not sent: {problem}",
@@ -101,7 +101,7 @@ async def send(session: Session, spec: SendSpec, target: Target | None = None) -
             raise _outcome_unknown(session, spec, e) from e
     raise AdminError(
         f"the message was not sent: {problem}",
-        f"Check which broker leads: mqadmin clusterList -n {session.name_server}",
+        f"Check which broker leads: mqadmin clusterList -n {session.name_server}{advice}",
     )
 
 
