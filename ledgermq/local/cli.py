@@ -22,7 +22,7 @@ from .confs import copy_shipped
 from .dashboard import dashboard
 from .dashboard import run as run_dashboard
 from .errors import NotRunningError, TrialError, WrongArgumentError
-from .layout import NAME_SERVER, Node, find_node, proxy
+from .layout import NAME_SERVER, RELAY, Node, find_node, proxy
 from .ports import is_free
 from .removal import remove_files
 from .settings import DEPLOYMENTS, Settings, from_environment, ignored_host
@@ -186,7 +186,7 @@ def _print_status(cluster: Cluster) -> bool:
 
 def _role(settings: Settings, node: Node, broker_id: int | None) -> str:
     if not node.group:
-        return "name server" if node.name == NAME_SERVER else "gRPC endpoint"
+        return {NAME_SERVER: "name server", RELAY: "relay"}.get(node.name, "gRPC endpoint")
     if broker_id is None:
         return "not registered"
     if broker_id:
