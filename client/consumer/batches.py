@@ -132,6 +132,10 @@ class Batches(Generic[D]):
                 self._put_back(self._end(owner))
                 raise
             await self.settle(owner, error)
+        except SystemExit:  # it stops the event loop, so no report would reach the broker
+            for received in self._running[owner]:
+                work.count_crash(received)
+            raise
         else:
             await self.settle(owner, work.after_timeout(None))
 
@@ -143,6 +147,19 @@ class Batches(Generic[D]):
                 self._work.acknowledge(received)
         elif batch:
             await self._fail(batch, error)
+
+    async def settle_exit(self, owner: object, error: BaseException) -> None:
+        """Settle the batch of a thread whose handler ends `run`, as with `sys.exit`.
+
+        No worker would get its halves. So it counts as a crash, and its messages become suspects.
+        """
+        if len(self._running[owner]) == 1:
+            await self.settle(owner, RuntimeError(f"the handler has raised {error!r}"))
+            return
+        batch = self._end(owner)
+        for received in batch:
+            self._work.count_crash(received)
+        self._put_back(batch)
 
     def _end(self, owner: object) -> list[D]:
         del self._work.on_expiry[owner]

@@ -168,6 +168,13 @@ class Leases:
         hide = partial(self._pops.hide, timeout_ms=self.lease_ms, failed=False)
         self._settle(leased, partial(hide, leased.message, delay_ms))
 
+    def let_expire(self, leased: Leased | None) -> None:
+        """Neither renew nor settle a message, and the later ones of its key's lease."""
+        while leased is not None:
+            if not leased.held.is_done:
+                self._renewals.remove(leased.name)
+            leased = leased.following
+
     def _release_following(self, leased: Leased) -> list[asyncio.Task[None]]:
         """Return the later messages of a key's lease, which must not overtake this one."""
         later = []

@@ -87,6 +87,10 @@ class PopWork(Work[Leased]):
         self.inbox.release(received)
 
     @override
+    def count_crash(self, received: Leased) -> None:
+        self._leases.let_expire(received)
+
+    @override
     async def _acknowledge_early(self, received: Leased) -> None:
         self._leases.acknowledge(received)
         if request := self._leases.settling.get(received):

@@ -248,6 +248,10 @@ class Work(ABC, Generic[D]):
     def put_back(self, received: D) -> None:
         """Deliver a message again; it has not failed."""
 
+    def count_crash(self, received: D) -> None:
+        """Let the broker count a crash against a message; it counts none for pulls."""
+        del received
+
     @abstractmethod
     async def _acknowledge_early(self, received: D) -> None:
         """Acknowledge a message that the application still processes."""

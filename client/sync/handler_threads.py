@@ -152,12 +152,11 @@ class HandlerThreads:
             except (Exception, asyncio.CancelledError) as e:  # noqa: BLE001 (the application's code)
                 error = e
             except BaseException as e:
-                error = RuntimeError(f"the handler has raised {e!r}")
-                self._stop()  # no other thread may get the halves
-                raise
-            finally:
+                self._stop()  # no other thread may get its messages
                 with suppress(ClientClosed):
-                    in_loop(partial(batches.settle, owner, error))
+                    in_loop(partial(batches.settle_exit, owner, e))
+                raise
+            in_loop(partial(batches.settle, owner, error))
 
     def _fail(self, loop: MessageLoop, error: BaseException) -> None:
         received, loop.received = loop.received, None

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator
@@ -108,6 +109,50 @@ async def test_a_timeout_counts_only_for_the_message_that_hangs(tmp_path, kind) 
             assert [letter[:2] for letter in await shop.dead_letters()] == [(b"b", 1)]
             await shop.saw("a#0 c#0 d#0")
             may_end.set()
+
+
+EXITING_WORKER = """
+import asyncio, sys
+from ledgermq import BatchHandler, SimpleConsumer, sync
+
+def insert(messages):
+    if any(message.body == b"a2" for message in messages):
+        sys.exit(3)
+    print(*(message.body.decode() for message in messages), flush=True)
+
+_, where, style, ordered = sys.argv
+options = dict(start="earliest", ordered=ordered == "True", lease=1, max_retries=0, concurrency=1)
+if style == "blocking":
+    sync.SimpleConsumer("G", "T", where, **options).serve(BatchHandler(insert))
+else:
+    asyncio.run(SimpleConsumer("G", "T", where, **options).serve(BatchHandler(insert)))
+"""
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("style", ["asyncio", "blocking"])
+@pytest.mark.parametrize("ordered", [True, False])
+async def test_only_the_message_that_exits_becomes_a_dead_letter(tmp_path, style, ordered) -> None:
+    async def supervise() -> None:
+        command = sys.executable, "-c", EXITING_WORKER, shop.where, style, str(ordered)
+        while True:
+            worker = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+            try:
+                async for line in worker.stdout:
+                    shop.seen += line.decode().split()
+                assert await worker.wait() == 3
+            finally:
+                if worker.returncode is None:
+                    worker.kill()
+                    await worker.communicate()
+
+    async with opened(tmp_path) as shop, asyncio.TaskGroup() as tasks:
+        await shop.send("a1 a2 a3 b1")
+        supervisor = tasks.create_task(supervise())
+        await until(lambda: len(set(shop.seen)) == 3, 60)
+        assert [letter[0] for letter in await shop.dead_letters()] == [b"a2"]
+        supervisor.cancel()
+    assert not ordered or shop.seen.index("a1") < shop.seen.index("a3")
 
 
 @pytest.mark.thorough
