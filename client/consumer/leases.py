@@ -107,6 +107,10 @@ class Leases:
         now_ms = mono_ms()
         return any(held.visible_ms <= now_ms for held in self._renewals)
 
+    def is_settling(self) -> bool:
+        """Return whether a settlement is under way; `asyncio.run` cancels them at its end."""
+        return any(not task.done() for task in self.settling.values())
+
     async def catch_up(self, timeout_s: float) -> None:
         """Renew all but the newest leases; wait for that, and for the settlements under way."""
         self._renewals.renew_due(mono_ms() + self.lease_ms // 4)

@@ -145,7 +145,7 @@ class PopInbox(Inbox[Leased]):
     def has_requests(self) -> bool:
         """Return whether a settlement, or a pop that may still lease messages, is under way."""
         is_fetching = any(task.cancelling() for task in self._fetchers.values() if not task.done())
-        return bool(self.leases.settling or self.pops.is_stopping or is_fetching)
+        return self.leases.is_settling() or self.pops.is_stopping or is_fetching
 
     def _skipped(self, leased: Leased) -> None:
         if not (self.ready.is_stopped or leased.held.is_done):

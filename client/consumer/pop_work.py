@@ -127,7 +127,7 @@ class PopWork(Work[Leased]):
 
     @override
     def _is_settling(self) -> bool:
-        return bool(self._leases.settling)
+        return self._leases.is_settling()
 
     @override
     def _keeps(self, owner: object) -> bool:
@@ -144,7 +144,7 @@ class PopWork(Work[Leased]):
             for leased in list(self.inbox.unfinished):
                 self.inbox.release(leased)
             self._pops.stop()
-            if self._leases.settling or self._pops.is_stopping:
+            if self._is_settling() or self._pops.is_stopping:
                 await self.flush()
             if self._pops.names:
                 await self._pops.names.leave()

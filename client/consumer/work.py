@@ -230,7 +230,8 @@ class Work(ABC, Generic[D]):
 
     def has_interrupted_handlers(self) -> bool:
         """Return whether a cancelled handler is still cleaning up."""
-        return not (self._owners() - self.closers).isdisjoint(self.interrupted)
+        owners = self._owners() - self.closers
+        return any(task in owners and not task.done() for task in self.interrupted)
 
     def has_kept_messages(self) -> bool:
         """Return whether a handler has a message that no other consumer may get yet."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, Hooks, Producer, Reject, Retry, SimpleConsumer, sync
+from ledgermq import Admin, Consumer, Hooks, Producer, Reject, Retry, SimpleConsumer, sync
 from ledgermq.client.consumer.queue_calls import QueueCalls
 from ledgermq.errors import BrokerRefused, InvalidArgument
 from tests.support import until
@@ -238,6 +238,23 @@ async def test_blocking_handlers_run_in_threads_and_may_exit(tmp_path: Path) -> 
         await shop.send("a1 a2 a3")
         await asyncio.to_thread(run)
         assert shop.seen[:4] == ["a1#0", "a1#1", "a2#0", "a3#0"]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("kind", [SimpleConsumer, Consumer])
+async def test_an_exit_in_the_event_loop_waits_for_no_timeout(tmp_path: Path, kind) -> None:
+    def handle(message) -> None:
+        if shop.see(message) == "b1#0":
+            sys.exit(3)  # the ack of a1 has not started
+
+    async def work() -> None:
+        async with shop.consumer(kind, timeout=30, drain_timeout=30) as consumer:
+            await consumer.run(handle)
+
+    async with opened(tmp_path) as shop:
+        await shop.send("a1 b1")
+        async with asyncio.timeout(25):
+            await asyncio.to_thread(pytest.raises, SystemExit, asyncio.run, work())
 
 
 CRASHING_WORKER = """
