@@ -55,7 +55,8 @@ async def test_what_comes_after_a_receive_has_ended_is_given_back(tmp_path: Path
             else:  # the connection stays open for the producer
                 await first.close()
             await asyncio.gather(receiving, return_exceptions=True)
-            assert popped.count("cg", "T", -1)
+            # Only `close` withdraws the pop.
+            await until(lambda: bool(popped.count("cg", "T", -1)) == (end == "cancelled"))
             await producer.send("T", "x")
             (message,) = await second.receive(timeout=60)
             assert (message.body, message.reconsume_times) == (b"x", 0)
