@@ -45,7 +45,7 @@ class GroupAddress(BrokerService):
         self._node = node
         self._server = server
         self._others = OtherNodes(node.linked_addresses, tls, broker.access.sign)
-        self._wake_up = WakeUp(broker, self._others)
+        self._wake_up = WakeUp(broker, self._others, node.slow_peers)
         self._tasks: list[asyncio.Task[None]] = []
         config = broker.config
         self._holder = Holder()
@@ -115,10 +115,12 @@ class GroupAddress(BrokerService):
             await asyncio.sleep(_RESOLVE_S)
 
     async def _check(self) -> None:
-        """Watch the consumers again when a follower is lost: their connections may end there."""
+        """Watch the consumers again when a follower is lost or slow: they may be its clients."""
         linked: set[str] = set()
+        slow: set[str] = set()
         while True:
             await asyncio.sleep(_CHECK_S)
-            before, linked = linked, set(self._node.linked_addresses())
-            if before - linked and self._node.ready:
+            were_linked, linked = linked, set(self._node.linked_addresses())
+            were_slow, slow = slow, self._node.slow_peers()
+            if (were_linked - linked or slow - were_slow) and self._node.ready:
                 self._wake_up.watch()

@@ -49,10 +49,13 @@ _Held = dict[str, set[tuple[str, int]]]
 
 
 class WakeUp:
-    """Watches the consumers of a leader for 30 s after a failover or the loss of a follower."""
+    """Watches the consumers of a leader for 30 s after a failover, or a follower's fault."""
 
-    def __init__(self, broker: RequestContext, others: OtherNodes) -> None:
+    def __init__(
+        self, broker: RequestContext, others: OtherNodes, slow_peers: Callable[[], set[str]]
+    ) -> None:
         self._broker = broker
+        self._slow_peers = slow_peers
         self._clients = broker.clients
         self._others = others
         self._held = SingleFlight(self._held_pulls)
@@ -93,25 +96,31 @@ class WakeUp:
             await budget.pause()
 
     async def _watch_consumer(self, group: str, client_id: str) -> None:
-        key, name = (group, client_id), self._broker.config.broker_name
         with suppress(TimeoutError):
             async with asyncio.timeout(_WATCH_S):
-                if key in self._waking:
-                    await asyncio.wait([self._waking[key]])
-                verdict, before = Verdict.BUSY, await self._report(*key)
-                while verdict is Verdict.BUSY:
-                    await asyncio.sleep(REPORT_INTERVAL_S)
-                    queues = [(q.topic, q.queue_id) for q in (before.mq_table if before else ())]
-                    held = {q for q in queues if self._broker.polling.holds(group, *q)}
-                    held |= (await self._held.run()).get(group, set())
-                    after = await self._report(*key)
-                    if before and after:
-                        verdict, lost = judge(before, after, name, held)
-                    before = after
-                if after and verdict is Verdict.STALLED:
-                    self._commit_offsets(group, after)
-                    self._waking[key] = asyncio.create_task(self._wake(group, client_id, lost))
-                    self._waking[key].add_done_callback(lambda _: self._waking.pop(key))
+                # A slow node may still hold the pulls, and disconnect its clients later.
+                while self._slow_peers():
+                    await self._wake_if_stalled(group, client_id)
+                await self._wake_if_stalled(group, client_id)
+
+    async def _wake_if_stalled(self, group: str, client_id: str) -> None:
+        key, name = (group, client_id), self._broker.config.broker_name
+        if key in self._waking:
+            await asyncio.wait([self._waking[key]])
+        verdict, before = Verdict.BUSY, await self._report(*key)
+        while verdict is Verdict.BUSY:
+            await asyncio.sleep(REPORT_INTERVAL_S)
+            queues = [(q.topic, q.queue_id) for q in (before.mq_table if before else ())]
+            held = {q for q in queues if self._broker.polling.holds(group, *q)}
+            held |= (await self._held.run()).get(group, set())
+            after = await self._report(*key)
+            if before and after:
+                verdict, lost = judge(before, after, name, held)
+            before = after
+        if after and verdict is Verdict.STALLED:
+            self._commit_offsets(group, after)
+            self._waking[key] = asyncio.create_task(self._wake(group, client_id, lost))
+            self._waking[key].add_done_callback(lambda _: self._waking.pop(key))
 
     def _commit_offsets(self, group: str, report: ConsumerRunningInfo) -> None:
         """Store a consumer's offsets: the Go client commits only the first queue that it drops."""

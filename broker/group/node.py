@@ -156,6 +156,10 @@ class Node(BrokerNode):
         """Return the client addresses of the other members to which this node is connected."""
         return [found for peer in self.log.members.linked if (found := _address_of(self.log, peer))]
 
+    def slow_peers(self) -> set[str]:
+        """Return the other members that are connected to this node, but do not keep up."""
+        return self.log.core.laggards.keys() & self.log.members.linked
+
     # --- role ---------------------------------------------------------------------------------
 
     def make_noop(self, term: int, _index: int) -> tuple[int, Callable[[int], bytes]]:

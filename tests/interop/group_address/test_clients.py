@@ -85,6 +85,8 @@ def test_java_and_go_clients_leave_a_slow_leader(start):
         print(f"fast sends after {time.monotonic() - begun_s:.1f} s")
         traffic.wait_steady()
         print(f"steady deliveries after {time.monotonic() - begun_s:.1f} s")
+        # Only a wake-up explains this, because a lost pull ends after 30 s.
+        assert time.monotonic() - begun_s < 25
     check_messages(traffic)
 
 

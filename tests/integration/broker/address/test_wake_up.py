@@ -6,6 +6,7 @@ import pytest
 
 from ledgermq.broker.address import wake_up
 from ledgermq.broker.address.service import GroupAddress
+from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from tests.support import until
@@ -111,6 +112,19 @@ async def test_behind_a_balancer_only_the_members_of_a_dead_follower_are_woken(g
     await until(lambda: held(group) == QUEUES, what="new pulls")
     await end_of_watch(leader)
     assert (lost.dropped, healthy.dropped) == (2, 0)
+
+
+@pytest.mark.thorough
+async def test_a_member_is_woken_when_a_slow_follower_disconnects_it_late(group, join, monkeypatch):
+    leader, (slow, _) = await group.leader(), await group.followers()
+    (consumer,) = await join((slow.config.address, "GO"))
+    monkeypatch.setattr(RaftCore, "laggards", {slow.config.dleger_self_id: "it stalls"})
+    await until(lambda: consumer.reports > 4, what="a watch beyond the first verdict")
+    assert consumer.dropped == 0
+    consumer.address = leader.config.address
+    for connection in list(slow._listener.connections):
+        connection.close()
+    await until(lambda: len([*leader.requests.polling.pulls()]) == QUEUES, what="new pulls")
 
 
 async def test_a_node_that_leads_soon_after_its_start_knows_and_wakes_the_consumers(group, join):
