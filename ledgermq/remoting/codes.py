@@ -333,6 +333,10 @@ class RequestCode(IntEnum):
     # A relay names its client. It needs no account: see `acl/relayed.py`.
     RELAY_HELLO = Row(77_070, ANY_NODE | NAME_SERVER, ANYONE, [relay.RelayHelloRequest],
         [relay.RelayHelloResponse])
+    # They have the signed fields and body of a client's request for the name servers.
+    MAY_CHANGE_NAMESRV = Row(77_071, ANY_NODE, operators(SUPER))
+    MAY_DELETE_ROUTE = Row(77_072, ANY_NODE, operators(on(Perm.DELETE, "topic")),
+        [topic.DeleteTopicInNamesrvRequest])
 
     # The accounts of plain_acl.yml.
     UPDATE_AND_CREATE_ACL_CONFIG = Row(50, ANY_NODE | NAME_SERVER, operators(SUPER),

@@ -37,6 +37,14 @@ def relay_hello(
     return response(ResponseCode.SUCCESS, ext=header.to_ext())
 
 
+@serves(RequestCode.MAY_CHANGE_NAMESRV, RequestCode.MAY_DELETE_ROUTE)
+def confirm_rights(
+    _broker: RequestContext, _connection: Connection, _command: RemotingCommand
+) -> RemotingCommand:
+    """Tell a relay that the access guard has accepted its client's signature and rights."""
+    return response(ResponseCode.SUCCESS)
+
+
 @serves(RequestCode.HEART_BEAT)
 def heartbeat(
     broker: RequestContext, connection: Connection, command: RemotingCommand

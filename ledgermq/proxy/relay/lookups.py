@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import Collection
 from contextlib import aclosing, suppress
+from copy import copy
 from functools import partial
 from typing import Final
 
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.addresses import split_address
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, TopicList, TopicRouteData
 from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand, response
@@ -29,6 +31,7 @@ from .links import LinkPool
 # Java's client closes a connection after 3 s without a route, and loses its held pulls.
 _NAME_SERVERS_MS: Final = 1400
 _NODE_MS: Final = 120_000
+_RIGHTS_MS: Final = 1000
 
 
 class Lookups:
@@ -65,7 +68,7 @@ class Lookups:
         if command.code != RequestCode.GET_ROUTEINFO_BY_TOPIC or command.remark or not is_small:
             self._links = self._own
         if permission_of(command.code).is_audited:
-            return await self._ask_all(command)
+            return await self._rejection(command) or await self._ask_all(command)
         reply = await self._ask_any(command)
         if reply.code == ResponseCode.SUCCESS:
             reply.body = await self._readdressed(command, reply.body)
@@ -89,6 +92,27 @@ class Lookups:
                         limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S)
         remark = f"the relay reaches no name server: {problem}. Check its namesrvAddr"
         return rejection or response(ResponseCode.SYSTEM_ERROR, remark)
+
+    async def _rejection(self, change: RemotingCommand) -> RemotingCommand | None:
+        """Return an error unless the brokers allow a change, because name servers have no users.
+
+        One node must allow it, and none may reject it. No signature covers a request's code.
+        """
+        check, groups = copy(change), self._relay.directory.group_names
+        deletes = change.code == RequestCode.DELETE_TOPIC_IN_NAMESRV
+        check.code = RequestCode.MAY_DELETE_ROUTE if deletes else RequestCode.MAY_CHANGE_NAMESRV
+        replies: dict[int, RemotingCommand] = {}
+
+        async def ask(address: str) -> None:
+            with suppress(LedgerMQError):
+                reply = await self._own.ask(check, _RIGHTS_MS, groups[address], address)
+                replies[reply.code] = reply
+
+        await wait_up_to(_RIGHTS_MS / 1000, asyncio.gather(*map(ask, groups)))
+        if ResponseCode.SUCCESS in replies or ResponseCode.NO_PERMISSION in replies:
+            return replies.get(ResponseCode.NO_PERMISSION)
+        remark = "no broker has confirmed your rights to the relay. Try again, or use a name server"
+        return response(ResponseCode.SERVICE_NOT_AVAILABLE, remark)
 
     async def _ask_all(self, command: RemotingCommand) -> RemotingCommand:
         ask = partial(self._own.ask, command, _NAME_SERVERS_MS, None)

@@ -1,14 +1,19 @@
 """A relayed client has no more rights than a direct one at its address."""
 
+from itertools import product
+
 import pytest
 
+from ledgermq.proxy.relay.requests import FOR_NAME_SERVERS
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from tests.support.access import ADMIN, RULES, signed
 from tests.support.brokers import Brokers, with_accounts
 from tests.support.requests import send_request
+from tests.support.users import ROOT, SHOP, WITH_USERS, create_user, put_rules
 
 from .relays import relaying
 
@@ -35,6 +40,32 @@ async def test_allow_listed_relay_does_not_spare_its_clients_a_signature(tmp_pat
         for keys, code in ((None, 16), (Credentials(ADMIN.access_key, "wrong"), 16), (ADMIN, 0)):
             for command in (send_request("T"), request(RequestCode.GET_BROKER_CLUSTER_INFO)):
                 assert (await relayed.ask(signed(keys, command))).code == code
+
+
+async def test_brokers_users_decide_who_changes_the_name_servers(tmp_path):
+    changes = [code for code in FOR_NAME_SERVERS if code.row.permission.is_audited]
+    async with (
+        Brokers(tmp_path, name_servers=1, **WITH_USERS) as group,
+        relaying(await group.name_server()) as relayed,
+    ):
+        leader = await group.leader()
+
+        async def ask(keys, code, topic="T"):
+            ext = {"topic": topic, "brokerName": leader.config.broker_name}
+            return (await relayed.ask(signed(keys, request(code, ext)))).code
+
+        for command in (create_user(SHOP), put_rules("shop", Rule("Topic:shop", ["Delete"]))):
+            assert (await relayed.ask(signed(ROOT, command))).code == 0
+        for keys, code in product((None, Credentials(ROOT.access_key, "wrong"), SHOP), changes):
+            assert await ask(keys, code) == ResponseCode.NO_PERMISSION, (keys, code)
+        assert (await relayed.route("TBW102")).queue_datas[0].perm == 7
+        assert await ask(SHOP, RequestCode.DELETE_TOPIC_IN_NAMESRV, "shop") == 0
+        assert await ask(ROOT, RequestCode.WIPE_WRITE_PERM_OF_BROKER) == 0
+        assert (await relayed.route("TBW102")).queue_datas[0].perm == 5
+
+        await group.crash(leader.config.dleger_self_id)
+        code = await ask(None, RequestCode.DELETE_TOPIC_IN_NAMESRV)
+        assert code == ResponseCode.SERVICE_NOT_AVAILABLE
 
 
 @pytest.mark.thorough
