@@ -1,11 +1,13 @@
 """deploy/container/compose.yaml."""
 
+import shlex
 import ssl
 import subprocess
 import urllib.request
 from functools import partial
 
 import pytest
+import yaml
 
 from ledgermq import sync
 from tests.drill.containers.engine import COMPOSE, page_block
@@ -103,6 +105,23 @@ def test_java_and_go_follow_a_killed_leader_and_an_upgrade(official_clients, eng
         traffic.wait_steady()
         assert traffic.writers["go-send"].errors == []
         check_messages(traffic)
+
+
+def test_relay_and_the_sidecar_of_the_manual(engine):
+    engine.type(f"{COMPOSE} -f deploy/container/compose.relay.yaml up --detach --wait")
+    with sync.Producer("shop", "localhost:8090") as producer:
+        producer.send("Orders", "order 1")
+
+    example = (ROOT / "docs/containers.md").read_text("utf-8").partition("### Sidecar")[2]
+    pod = yaml.safe_load(example.split("```")[1].removeprefix("yaml"))
+    [sidecar] = pod["spec"]["initContainers"]
+    # It shares the cluster's network here, in which its own port is taken.
+    command = shlex.join(sidecar["command"]).replace("9876", "9000")
+    options = f"--network container:ledgermq-network-1 --env NAMESRV_ADDR={NAME_SERVER}"
+    engine.type(f"docker run --detach --name sidecar {options} {sidecar['image']} {command}")
+    probe = sidecar["startupProbe"]["exec"]["command"]
+    wait_until(lambda: not podman.run("podman", "exec", "sidecar", *probe).returncode, 60)
+    assert "order 1" in mqadmin(engine, "printMsg -n 127.0.0.1:9000 -t Orders")
 
 
 def test_volumes_of_the_earlier_compose_file_keep_their_messages(engine):

@@ -196,6 +196,19 @@ def scrape(plane):
     return found
 
 
+def test_relay_with_users_and_tls_hides_restarts_of_the_brokers(plane, kubelet):
+    values, tls = create_secrets(plane)
+    plane.upgrade(values | QUICK | {"relay": {"enabled": True}})
+    kubelet.wait_for_rollout()
+    mqadmin(kubelet, f"updateTopic -c RaftCluster -t {TOPIC}")
+    keys = create_app_user(kubelet)
+    orders = Orders(plane, nameserver=address(plane, "mqrelay"), tls=tls, **keys)
+    with orders.sending():
+        plane.kubectl("rollout", "restart", "statefulset/broker")
+        kubelet.wait_for_rollout()
+    assert orders.check() == {"RaftNode00"}
+
+
 def test_scale_out_and_in_with_everything_enabled(plane, kubelet):
     values, tls = create_secrets(plane)
     plane.create_secret("more", {"hours": "123\n"})
