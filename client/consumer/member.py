@@ -91,6 +91,7 @@ class Options(NamedTuple):
         keys: sign the requests.
         order_by: deliver the messages with the same key one after the other; None: in any order.
         hand_over_s: how long a queue that another member gets waits for its messages in progress.
+            With an order, it waits until they end.
     """
 
     start: Start
@@ -372,8 +373,7 @@ class Member(Inbox[Received]):
         queue = assignment.process_queue
         try:
             if queue is not None:
-                is_in_progress = partial(self._is_in_progress, queue)
-                await self.wait_while(is_in_progress, self._options.hand_over_s)
+                await self._drain(locks, queue)
             self.collect()
             if not self.ready.is_ordered and queue is not None:
                 if self.before_hand_over is not None:
@@ -384,6 +384,18 @@ class Member(Inbox[Received]):
             await locks.unlock([assignment.queue])
         finally:
             del self._leaving[assignment.queue]
+
+    async def _drain(self, locks: QueueLocks, queue: ProcessQueue) -> None:
+        is_in_progress = partial(self._is_in_progress, queue)
+        is_ordered = self.ready.is_ordered
+        wait_s = REBALANCE_S if is_ordered else self._options.hand_over_s
+        await self.wait_while(is_in_progress, wait_s)
+        # Without the lock, the next member would handle the same key at the same time.
+        while is_ordered and is_in_progress():
+            text = "%s is paused until a handler ends, then it moves; handler_timeout= limits that"
+            log.warning(text, queue.queue)
+            await locks.lock([queue.queue])
+            await self.wait_while(is_in_progress, wait_s)
 
     async def _commit_released(self, assignment: Assignment) -> None:
         if (queue := assignment.process_queue) is not None:

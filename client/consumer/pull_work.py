@@ -26,7 +26,7 @@ log = get_logger(__name__)
 class PullWork(Work[Received]):
     """The `Work` of a consumer that pulls; `settlement` decides about failed messages."""
 
-    # All queues of the member wait meanwhile. A rebalance takes a queue after the same time.
+    # All queues of the member wait meanwhile.
     max_keep_s = LOCK_LIFE_S
 
     def __init__(

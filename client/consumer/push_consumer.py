@@ -34,7 +34,7 @@ from .handler import (
     handler_timeout_s,
 )
 from .key_order import KeyOf, sender_key
-from .member import LOCK_LIFE_S, Member, Options
+from .member import Member, Options
 from .pull_work import PullWork
 from .pulls import Deserializer
 from .runner import Runner
@@ -155,7 +155,7 @@ class Consumer:
             active=False,
             sql=sql,
             order_by=order_by,
-            hand_over_s=LOCK_LIFE_S if order_by else min(self._drain_timeout_s, MAX_HAND_OVER_S),
+            hand_over_s=min(self._drain_timeout_s, MAX_HAND_OVER_S),
             deserializer=deserializer,
             keys=keys_of(access_key, secret_key),
         )

@@ -6,8 +6,10 @@ from collections import defaultdict
 import pytest
 
 from ledgermq.base.tasks import cancel_all
+from ledgermq.client.consumer import member
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.queue_locks import QueueLocks
+from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until
 
@@ -109,7 +111,8 @@ async def test_a_message_of_a_reset_queue_does_not_block_its_key(cluster):
         assert (await anext(messages)).body == b"3"
 
 
-async def test_a_queue_moves_to_another_member_after_its_last_message(cluster):
+async def test_a_queue_moves_to_another_member_after_its_last_message(cluster, monkeypatch):
+    monkeypatch.setattr(member, "REBALANCE_S", 0.02)
     for queue_id in range(2):
         for i in range(3):
             cluster.put("T", queue_id, b"%d%d" % (queue_id, i))
@@ -122,13 +125,22 @@ async def test_a_queue_moves_to_another_member_after_its_last_message(cluster):
     async def second_handler(message):
         seen.append(message.body)
 
-    one, two = (consumer(cluster, ordered=True) for _ in range(2))
+    def renewals(moved):
+        sent = cluster.broker.requests(RequestCode.LOCK_BATCH_MQ)
+        bodies = (LockBatchBody.decode(command.body) for command in sent)
+        own = (body for body in bodies if body.client_id == one._member.instance.client_id)
+        return sum((q.topic, q.queue_id) == ("T", moved.queue_id) for b in own for q in b.mq_set)
+
+    one, two = (consumer(cluster, ordered=True, drain_timeout=0.01) for _ in range(2))
     async with one:
         running = [asyncio.create_task(one.run(first_handler))]
         await until(lambda: sorted(seen) == [b"00", b"10"])
         running.append(asyncio.create_task(two.run(second_handler)))
         shares = [one._member.assignments, two._member.assignments]
         await until(lambda: sum(q.topic == "T" for q in shares[0]) == 1)
+        [moved] = (q for q in one._member._leaving if q.topic == "T")
+        before = renewals(moved)
+        await until(lambda: renewals(moved) > before + 3)
         assert sum(q.topic == "T" for q in shares[1]) == 0
         go_on.set()
         await until(lambda: len(seen) == 6)
