@@ -97,12 +97,7 @@ class BrokerApp:
         self.engine = engine = self._open_engine(host, bootstrap=bootstrap, force=force)
         self.metadata, self.stats = engine.metadata, engine.stats
         self.node, self.reader = engine.node, engine.reader
-        self.access.users.stored = self.metadata.users
-        if self.access.guard is not None:
-            self.access.guard.is_being_filled = engine.is_being_filled
-            self.access.guard.retry_owners = lambda topic: retry_owners(
-                topic, self.metadata.groups, self.metadata.topics
-            )
+        self._connect_access()
         self.clients: ClientTable[Connection] = ClientTable()
         checks = ProducerChecks(self.clients, config.broker_name, self.access)
         self.delivery = DeliveryServices(config, engine, checks.send)
@@ -114,29 +109,14 @@ class BrokerApp:
             knows_consumers=config.has_group_address,
         )
         self.registrar = Registrar(config, engine, tls=self._tls, sign=self.access.sign)
-        self.requests = RequestContext(
-            config,
-            engine,
-            self.delivery,
-            self.clients,
-            self.access,
-            self.registrar,
-            commit_offsets=(self.node if config.is_slave else self.gate).commit_offsets,
-            begin_queue=(self.node if config.is_slave else self.gate).begin_queue,
-            other_groups=OtherGroups(config, self._tls, self.access.sign),
-            relay=ClientRelay(self.node, self.access, self._tls),
-        )
+        self.requests = self._make_requests()
         self._listener = self._make_listener()
         self._send_to_slaves: Callable[[Arrivals], None] | None = None
         self.services = self.requests.services
         self.services += self.delivery, self.requests, self.requests.user_sync
-        self.services.append(watch := self.requests.consumer_watch)
+        self.services.append(self.requests.consumer_watch)
         self.services += self._services_of_kind(on_waiting)
-        store_info = partial(read_store_info, config, engine)
-        metrics = BrokerMetrics(
-            config, engine, self.clients, store_info, self.services.status, watch
-        )
-        self._metrics = MetricsServer(metrics.collect)
+        self._metrics = self._make_metrics()
         self._timers: dict[Job, asyncio.TimerHandle] = {}
         self._look_up: asyncio.Task[None] | None = None
 
@@ -164,6 +144,39 @@ class BrokerApp:
         from .standalone.engine import StandaloneEngine  # noqa: PLC0415
 
         return StandaloneEngine(config, events, host, disk_used_ratio=measure)
+
+    def _connect_access(self) -> None:
+        """Give access control what it needs from the store."""
+        self.access.users.stored = self.metadata.users
+        if self.access.guard is not None:
+            self.access.guard.is_being_filled = self.engine.is_being_filled
+            self.access.guard.retry_owners = lambda topic: retry_owners(
+                topic, self.metadata.groups, self.metadata.topics
+            )
+
+    def _make_requests(self) -> RequestContext:
+        config = self.config
+        offsets = self.node if config.is_slave else self.gate
+        return RequestContext(
+            config,
+            self.engine,
+            self.delivery,
+            self.clients,
+            self.access,
+            self.registrar,
+            commit_offsets=offsets.commit_offsets,
+            begin_queue=offsets.begin_queue,
+            other_groups=OtherGroups(config, self._tls, self.access.sign),
+            relay=ClientRelay(self.node, self.access, self._tls),
+        )
+
+    def _make_metrics(self) -> MetricsServer:
+        config, engine, watch = self.config, self.engine, self.requests.consumer_watch
+        store_info = partial(read_store_info, config, engine)
+        metrics = BrokerMetrics(
+            config, engine, self.clients, store_info, self.services.status, watch
+        )
+        return MetricsServer(metrics.collect)
 
     def _services_of_kind(self, on_waiting: Callable[[str], None]) -> Iterator[BrokerService]:
         """Yield what only some brokers need; the others save the memory of these imports."""
