@@ -154,11 +154,11 @@ class Brokers:
         """End a member as `kill -9` does."""
         await crash(self.apps.pop(name))
 
-    async def copy(self, name: str = "n0", suffix: str = "copy") -> BrokerApp:
+    async def copy(self, name: str = "n0", suffix: str = "copy", **more: Any) -> BrokerApp:
         """Start a group of one on a copy of a member's files, as a kill would leave them."""
         target = self.folder / f"{name}-{suffix}"
         shutil.copytree(self.apps[name].config.store_path_root_dir, target)
-        config = broker_config(target, {name: (HOST, reserve_port())}, name, **self._more)
+        config = broker_config(target, {name: (HOST, reserve_port())}, name, **self._more | more)
         app = BrokerApp(config)
         self._copies.append(app)
         await app.start()

@@ -127,10 +127,11 @@ async def view_message(
             ResponseCode.SYSTEM_ERROR, f"no message begins at commitlog offset {header.offset}"
         )
     topic = _topic_of(record)
-    if not broker.access.allows(connection, command, Need.topic(topic, Perm.SUB | Perm.GET)):
+    need = Need.topic(topic, Perm.SUB | Perm.GET)
+    if not broker.access.allows(connection, command, need):
         raise PeerError(
             ResponseCode.NO_PERMISSION,
-            f"AclException: No permission to read this message: it needs SUB of topic {topic}",
+            f"AclException: No permission to read this message. It needs {need}.",
         )
     if broker.has_expired(record):
         raise PeerError(

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from itertools import count
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import pytest_asyncio
@@ -22,11 +23,15 @@ from ledgermq import (
     SimpleConsumer,
     TransactionProducer,
 )
+from ledgermq.admin.commands import fenced_store
 from ledgermq.admin.mqadmin import cli
+from ledgermq.broker.app import BrokerApp
 from ledgermq.client.admin.groups import group_settings
+from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import PropertyName
 from tests.support import until
-from tests.support.brokers import CLUSTER, Brokers
+from tests.support.brokers import CLUSTER, GROUP, Brokers, crash
+from tests.support.requests import send_request, topic_request
 from tests.support.users import ROOT, WITH_USERS
 
 from .conftest import run_command
@@ -46,11 +51,17 @@ NUMBERS = count()
 class Trial:
     """A user with a topic and a consumer group of its own, one message and one dead letter."""
 
-    def __init__(self, name_server: str, root: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(
+        self,
+        name_server: str,
+        root: Admin,
+        broker_groups: dict[str, Brokers],
+        monkeypatch: pytest.MonkeyPatch,
+    ) -> None:
         number = next(NUMBERS)
         self.topic, self.group, self.user = f"T{number}", f"G{number}", f"u{number}"
         self.keys = {"nameserver": name_server, "access_key": self.user, "secret_key": "p"}
-        self.name_server, self.root = name_server, root
+        self.name_server, self.root, self.broker_groups = name_server, root, broker_groups
         self.admin = Admin(**self.keys)
         monkeypatch.setenv("LEDGERMQ_ACCESS_KEY", self.user)
         monkeypatch.setenv("LEDGERMQ_SECRET_KEY", "p")
@@ -165,6 +176,26 @@ async def change_cluster(t: Trial) -> None:
     await t.run("deleteExpiredCommitLog -c {c}")
 
 
+async def fenced_messages(t: Trial, options: str = "") -> None:
+    """Run the command on a store that shares a message and a retry, and has a further message."""
+    group = t.broker_groups[t.sent.queue.broker_name]
+
+    async def store(app: BrokerApp, *commands: RemotingCommand) -> None:
+        await until(lambda: app.node.ready)
+        for command in commands:
+            ROOT.sign(command)
+            assert (await group.ask(app, command)).code == 0
+
+    retries = f"%RETRY%{t.group}"
+    await store(await group.leader(), topic_request(retries, 1), send_request(retries, b"again", 0))
+    former = await group.copy(suffix=t.user, namesrv_addr=())
+    await store(former, send_request(t.topic, b"lost", 0))
+    await crash(former)
+    with patch.object(fenced_store, "_group_config", return_value=former.config):
+        await t.run(f"fencedMessages {options}")
+    assert sum((await t.root.offsets(t.topic)).values()) == (2 if options else 1)
+
+
 TASKS = {
     "send": send,
     "consume": consume,
@@ -180,6 +211,8 @@ TASKS = {
     "create or change a consumer group": change_group,
     "delete a consumer group": lambda t: t.admin.delete_group(t.group),
     "reset offsets": lambda t: t.admin.reset(t.group, t.topic, "earliest"),
+    "list the messages of a fenced store": fenced_messages,
+    "resend the messages of a fenced store": lambda t: fenced_messages(t, "--resend"),
     "list consumer groups": lambda t: t.admin.groups(),
     "read users, rules, configuration and statistics": read_cluster,
     "change users, rules or configuration": change_cluster,
@@ -187,7 +220,9 @@ TASKS = {
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[tuple[str, Admin]]:
+async def site(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> AsyncIterator[tuple[str, Admin, dict[str, Brokers]]]:
     """Two broker groups, because topics of several need more requests."""
     folder = tmp_path_factory.mktemp("rights")
     async with AsyncExitStack() as stack:
@@ -198,7 +233,8 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[tuple[
         table = a.name_servers[0].server.table
         await until(lambda: all(group.apps["n0"].metadata.users for group in (a, b)))
         await until(lambda: len(table.cluster_info().broker_addr_table) == 2)
-        yield name_server, await stack.enter_async_context(Admin(name_server, **SUPER))
+        root = await stack.enter_async_context(Admin(name_server, **SUPER))
+        yield name_server, root, {GROUP: a, "B": b}
 
 
 async def attempt(site, monkeypatch, task: str, rights: list[tuple[str, str]]) -> None:
@@ -208,7 +244,13 @@ async def attempt(site, monkeypatch, task: str, rights: list[tuple[str, str]]) -
         await TASKS[task](trial)
 
 
-@pytest.mark.parametrize("task", sorted(ROWS.keys() | TASKS.keys()))
+@pytest.mark.parametrize(
+    "task",
+    [
+        pytest.param(task, marks=[pytest.mark.thorough] if "fenced" in task else [])
+        for task in sorted(ROWS.keys() | TASKS.keys())
+    ],
+)
 async def test_documented_rights_are_enough(site, monkeypatch, task: str) -> None:
     await attempt(site, monkeypatch, task, ROWS[task])
 
