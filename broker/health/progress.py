@@ -7,7 +7,7 @@ from ledgermq.base.errors import short_name
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 from ledgermq.remoting.shares import merged
 
-from .facts import STUCK, Now, QueueFacts
+from .facts import STUCK, Backlog, Now, QueueFacts
 
 # A time on the monotonic clock, and the group's lag then.
 Sample = tuple[int, int]
@@ -53,6 +53,7 @@ class Progress(NamedTuple):
         crashes: see `Restarts.causes`.
         crashing: see `crashing_message`.
         upgrades: see `ClientTable.upgrades`; None if the group is not ordered.
+        unsubscribed: see `Survey`.
     """
 
     now: Now
@@ -70,6 +71,14 @@ class Progress(NamedTuple):
     crashes: Sequence[Cause] = ()
     crashing: Cause | None = None
     upgrades: dict[str, str] | None = None
+    unsubscribed: Sequence[Backlog] = ()
+
+    def names_lack_a_subscriber(self) -> Iterator[Cause]:
+        """Yield a cause if messages of a lite consumer group wait for a subscription."""
+        if self.unsubscribed:
+            count = sum(queue.passed for queue in self.unsubscribed)
+            detail = f"they have {count} of its {self.lag} unfinished messages in a broker group"
+            yield Cause(topic=self.unsubscribed[0].topic, detail=detail)
 
     def a_client_is_outdated(self) -> Iterator[Cause]:
         """Yield a cause if the library of a member can reorder messages at its shutdown."""

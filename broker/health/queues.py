@@ -31,10 +31,12 @@ class Survey(NamedTuple):
     Attributes:
         lag: the number of unfinished messages.
         queues: those in which a message is unfinished.
+        unsubscribed: those in which all waiting keys are names without a subscriber.
     """
 
     lag: int
     queues: list[QueueFacts]
+    unsubscribed: list[Backlog]
 
 
 class Queues:
@@ -86,9 +88,11 @@ class Queues:
         members = self._clients.consumer_group(group)
         polls = members is not None and members.consume_type == "CONSUME_ACTIVELY"
         is_uncommitted = polls and outcomes.is_uncommitted(now)
-        lag, queues = 0, []
+        lag, queues, unsubscribed = 0, [], []
         for reading, backlog in ((r, b) for r, found in measured.items() for b in found if b.lag):
             lag += backlog.lag
+            if backlog.passed and backlog.head == backlog.fetched:  # the head skips such names
+                unsubscribed.append(backlog)
             queue = QueueFacts(*astuple(backlog))
             queue.is_uncommitted = is_uncommitted
             may_skip = queue.topic in filtered or not queue.has_offset
@@ -104,7 +108,7 @@ class Queues:
                 await self._add_times(queue, earlier, now)
                 queues.append(queue)
             await budget.pause()
-        return Survey(lag, queues)
+        return Survey(lag, queues, unsubscribed)
 
     async def _start_of(self, group: str, totals: Totals, now: Now) -> Totals | None:
         """Return the totals before a group's recent dead letters; None if it has none.

@@ -37,7 +37,7 @@ from .members import ask_members
 from .messages import read_message
 from .obstacles import Obstacles
 from .progress import Progress, with_sample
-from .queues import Queues
+from .queues import Queues, Survey
 from .restarts import Deaths
 from .stalls import StalledGroup
 from .track import Track
@@ -226,10 +226,10 @@ class ConsumerWatch(LeaderTask, BrokerService):
             # The first member gets the full time, and the last one's causes end.
             track = Track(restarts=last.restarts, outcomes=last.outcomes) if last else Track()
         before = track.queues if track is last else None
-        lag, queues = await self._queues.survey(group, readings, before, track.outcomes, now)
+        survey = await self._queues.survey(group, readings, before, track.outcomes, now)
         limit_ms, is_muted = max_wait_ms(settings), settings.attributes.get(MUTED) == "true"
-        track.measured(queues, limit_ms, now)
-        progress = await self._progress(group, track, ids, lag, limit_ms, now)
+        track.measured(survey.queues, limit_ms, now)
+        progress = await self._progress(group, track, ids, survey, limit_ms, now)
         report = await self._report(group, track, progress, is_muted=is_muted)
         report.topics = [t for t in self.backlogs.subscribed(group) if not topics.is_retry(t)]
         report.absent_topics = [t for t in report.topics if t not in self._engine.metadata.topics]
@@ -237,14 +237,14 @@ class ConsumerWatch(LeaderTask, BrokerService):
         track.readings, track.fingerprint = readings, fingerprint
         known = self._clients.consumer_group(group)
         is_shared = known is not None and len(known.members) > 1
-        shape = _shape(known, readings) if known and (is_shared or queues) else 0
+        shape = _shape(known, readings) if known and (is_shared or survey.queues) else 0
         if not is_muted and track.needs_inspection(
             shape, now, is_shared=is_shared, is_rejected=bool(rejection)
         ):
             self._request_inspection(group, is_urgent=not track.is_quiet)
 
     async def _progress(
-        self, group: str, track: Track, ids: list[str], lag: int, limit_ms: int, now: Now
+        self, group: str, track: Track, ids: list[str], survey: Survey, limit_ms: int, now: Now
     ) -> Progress:
         queues, late = list(track.queues.values()), track.late()
         track.samples = with_sample(track.samples, late, now)
@@ -262,19 +262,20 @@ class ConsumerWatch(LeaderTask, BrokerService):
         return Progress(
             now,
             len(ids),
-            lag,
+            survey.lag,
             queues,
             late,
             track.samples,
             kept_ms=partial(self._obstacles.kept_ms, group),
             max_wait_ms=limit_ms,
             is_blocked=bool(blocking - {Kind.NO_MEMBERS} if deaths.are_many else blocking),
-            failures=track.outcomes.failures(has_backlog=lag > 0),
+            failures=track.outcomes.failures(has_backlog=survey.lag > 0),
             retried=retried,
             rejected_pulls=self._obstacles.rejected_pulls(group),
             crashes=track.restarts.causes(ids, late, now, deaths.times_ms),
             crashing=crashing,
             upgrades=self._clients.upgrades(group) if is_ordered else None,
+            unsubscribed=survey.unsubscribed,
         )
 
     async def _report(

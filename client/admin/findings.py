@@ -140,6 +140,12 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Consume them, or keep them longer: raise the topic's reserve.time, or the brokers'"
         " fileReservedTime (with an archive: tieredStoreFileReservedTime)",
     ),
+    Kind.UNREAD_NAMES: (
+        "lags because names of {topic} have no subscriber",
+        "Their messages wait for a subscription, and delay no other name",
+        "Subscribe to these names, or let them expire: mqadmin updateTopic -t {topic} -c CLUSTER -a"
+        " +lite.topic.expiration=60",
+    ),
     Kind.OUTDATED_CLIENT: (
         "has a gRPC client that can reorder messages when it shuts down",
         "It reports its end before it handles its prefetched messages, so mqproxy can only estimate"
@@ -237,7 +243,7 @@ def is_problem(state: str, kind: str) -> bool:
     """Whether a cause needs a repair: members may stand by on purpose, unless they are needed."""
     if kind == Kind.IDLE_MEMBERS:
         return state in (State.FALLING_BEHIND, State.CATCHING_UP)
-    return kind != Kind.OUTDATED_CLIENT
+    return kind not in (Kind.UNREAD_NAMES, Kind.OUTDATED_CLIENT)
 
 
 def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupHealth:

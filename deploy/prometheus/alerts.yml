@@ -73,7 +73,7 @@ groups:
           description: "Start more consumers, up to the number of queues, or raise their concurrency."
 
       - alert: LedgermqConsumersFaulty
-        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|outdated_client|idle_members"})
+        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|unread_names|outdated_client|idle_members"})
         for: 10m
         labels: { severity: warning }
         annotations:

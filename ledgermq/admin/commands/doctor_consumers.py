@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from ledgermq.client.admin.findings import GroupHealth, is_problem
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.health import State
+from ledgermq.remoting.bodies.health import Kind, State
 
 from .doctor_finding import Finding
 
@@ -51,4 +51,5 @@ def notes(groups: Mapping[str, GroupHealth]) -> Iterator[str]:
             )
         for found in health.findings:
             if not is_problem(health.state, found.kind):
-                yield f"The {found.problem.removeprefix('the ')}: {found.evidence}."
+                note = f"The {found.problem.removeprefix('the ')}: {found.evidence}."
+                yield f"{note} {found.repair}" if found.kind == Kind.UNREAD_NAMES else note

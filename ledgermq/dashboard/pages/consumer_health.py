@@ -65,7 +65,8 @@ def _name(ask: Ask, kind: str) -> str:
 
 
 def _tone(kind: str) -> Tone:
-    return "warn" if kind in (Kind.IDLE_MEMBERS, Kind.OUTDATED_CLIENT, Kind.TOO_SLOW) else "bad"
+    mild = Kind.IDLE_MEMBERS, Kind.OUTDATED_CLIENT, Kind.TOO_SLOW, Kind.UNREAD_NAMES
+    return "warn" if kind in mild else "bad"
 
 
 def _place(ask: Ask, found: GroupFinding) -> dict[str, object]:

@@ -50,6 +50,7 @@ class Kind(StrEnum):
     TOO_SLOW = "too_slow"
     OVERDUE = "overdue"
     RETENTION = "retention"
+    UNREAD_NAMES = "unread_names"
     OUTDATED_CLIENT = "outdated_client"
     IDLE_MEMBERS = "idle_members"
 

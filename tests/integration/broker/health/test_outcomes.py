@@ -253,7 +253,12 @@ async def test_names_without_a_subscriber_are_not_stuck_until_they_fill_the_rows
     await site.producer.send("Orders", "x", key="a")
     await surveys(site, 20)
     health = await site.admin.health("web")
-    assert (health.lag, health.findings) == (1, ())
+    assert (health.lag, health.state) == (1, "keeping_up")
+    assert [found.kind for found in health.findings] == ["unread_names"]
+    done = await mqadmin("doctor", "-n", site.where, "-g", "web")
+    assert done.code == 0
+    assert "names of Orders have no subscriber: they have 1 of its 1 " in done.out
+    assert "+lite.topic.expiration" in done.out
     await site.producer.send("Orders", "x", key="b")
     await finding(site.admin, "web", "key_limit")
 
