@@ -99,24 +99,24 @@ class LayoutStore:
         name = settings.topic_name
         deleted_ms = self._deleted_ms.get(name)
         is_again = deleted_ms is not None and mono_ms() - deleted_ms < _OLD_ROUTES_MS
+        known = self._node.metadata.topics.get(name)
+        is_resized = known is not None and known.write_queue_nums != settings.write_queue_nums
+        # Even a single group must then reject the keys that were placed by the previous route.
+        needs_mark = (is_again and not self.get(name)) or (is_resized and settings.is_lite)
         try:
-            if queues or is_again:
+            if queues or needs_mark:
                 self._node.require(Feature.LAYOUTS)
         except PeerError:  # `Discovery` records the layout later
-            queues, is_again = {}, False
+            queues, needs_mark = {}, False
+
+        def with_layout(topic: TopicConfig) -> TopicConfig:
+            topic = _with_groups(topic, queues, is_current=True)
+            return _with_own_mark(topic, self.broker_name) if needs_mark else topic
+
         if self.get(name) is None:
-            topic = _with_groups(replace(settings, stored_layout=UNSET), queues)
-            if is_again and not topic.layout and layouts.has_keys(topic):
-                # Also in one group, so that it rejects the keys of the deleted topic's route.
-                own = {self.broker_name: topic.write_queue_nums}
-                topic = replace(topic, stored_layout=TopicLayout(queues=own, mark=layout_mark(own)))
-            await put(topic)
-            return
-
-        def edit(topic: TopicConfig) -> TopicConfig:
-            return _with_groups(layouts.with_settings(settings, topic), queues, is_current=True)
-
-        await self._edit(name, edit, put)
+            await put(with_layout(replace(settings, stored_layout=UNSET)))
+        else:
+            await self._edit(name, lambda t: with_layout(layouts.with_settings(settings, t)), put)
 
     async def add_groups(self, topic: str, queues: Mapping[str, int]) -> TopicLayout:
         """Add broker groups to a topic's layout without a cut; see `layouts.with_groups`."""
@@ -172,6 +172,14 @@ class LayoutStore:
                 settles_ms=settles_ms,
             ),
         )
+
+
+def _with_own_mark(topic: TopicConfig, me: str) -> TopicConfig:
+    """Return the topic with a layout of this group's queues, unless it has other groups."""
+    layout, own = layouts.layout_of(topic), {me: topic.write_queue_nums}
+    if layout.queues.keys() - {me} or not layouts.has_keys(topic):
+        return topic
+    return replace(topic, stored_layout=replace(layout, queues=own, mark=layout_mark(own)))
 
 
 def _with_groups(

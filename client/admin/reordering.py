@@ -1,6 +1,7 @@
 """Warns of a topic change that maps keys to other queues, which breaks their order.
 
-A lite topic has no cuts that could keep the order, so there such a change is refused.
+A lite topic has no cuts that could keep the order, so its leaders refuse such a change. Those
+of 0.4.0 do not, so this module refuses it before any leader gets the request.
 """
 
 from collections.abc import Mapping, Sequence

@@ -10,7 +10,7 @@ from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.requests.pop.key_settings import check_topic, unfinished_for
+from ledgermq.broker.requests.pop.key_settings import check_topic
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
@@ -37,6 +37,7 @@ from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from ledgermq.remoting.names import PERM_INHERIT, PERM_RW
 
+from .lite_queues import check_queues, unfinished_for
 from .setting_lists import put_several
 
 _FILTER_TYPES = frozenset({"SINGLE_TAG", "MULTI_TAG"})
@@ -107,6 +108,7 @@ async def _put(
     async def put_timed(topic: TopicConfig) -> None:
         await broker.node.change(TimedTopicPut(config=topic))
 
+    await check_queues(broker, settings.topic, queues or {})
     put = put_timed if settings.is_timed else broker.node.put_topic
     await broker.layouts.stored.put_settings(settings.topic, put, queues or {})
 

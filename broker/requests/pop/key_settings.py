@@ -6,7 +6,6 @@ from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.parts.claims import Claim, ClaimsPut
 from ledgermq.broker.state.topics import KEYS_USED
 from ledgermq.remoting.bodies.group import LITE_TOPIC, SubscriptionGroupConfig
-from ledgermq.remoting.bodies.lite import ANY_GROUP, reorder_problem
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 from ledgermq.remoting.codes import ResponseCode
 
@@ -44,12 +43,7 @@ def check_topic(broker: RequestContext, topic: TopicConfig) -> None:
     if _is_by_key(broker, group := topic.attributes.get(KEEP_UNREAD_FOR, "")):
         raise _kept_unread(group, topic)
     known = broker.metadata.topics.get(topic.topic_name)
-    if known and known.is_lite and topic.is_lite:
-        is_moved = topic.write_queue_nums != known.write_queue_nums
-        if is_moved and (group := unfinished_for(broker, known)):
-            problem = ". ".join(reorder_problem(topic.topic_name, group))
-            raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
-    elif topic.is_lite:
+    if topic.is_lite and not (known and known.is_lite):
         if not broker.config.in_group:
             raise PeerError(
                 ResponseCode.INVALID_PARAMETER,
@@ -57,26 +51,6 @@ def check_topic(broker: RequestContext, topic: TopicConfig) -> None:
                 " group, which may have a single node",
             )
         broker.node.require(Feature.KEYS)
-
-
-def unfinished_for(broker: RequestContext, topic: TopicConfig) -> str:
-    """Return the value of `UNFINISHED_FOR`."""
-    name, reader = topic.topic_name, broker.reader
-    ids = range(max(topic.read_queue_nums, topic.write_queue_nums))
-    ends = {
-        i: end
-        for i in ids
-        if (end := reader.max_offset(name, i)) > reader.known_first_offset(name, i)
-    }
-    found = ANY_GROUP if ends else ""
-    for group, settings in broker.metadata.groups.items() if ends else ():
-        if not (settings.consume_message_orderly or settings.attributes):
-            continue
-        if (offsets := broker.node.query_offsets(group, name)) or settings.lite_topic == name:
-            if any(offsets.get(queue_id, 0) < end for queue_id, end in ends.items()):
-                return group
-            found = ""
-    return found
 
 
 def check_binding(broker: RequestContext, group: SubscriptionGroupConfig, topic: str) -> None:

@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, SimpleConsumer
+from ledgermq import Admin, Producer, SimpleConsumer
 from ledgermq.errors import AdminError, BrokerRefused
+from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigList
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.delivery.test_keys import Keys
 from tests.support import until
@@ -133,3 +136,58 @@ async def test_queues_change_only_when_all_messages_are_finished(tmp_path: Path)
         await mqadmin("skipAccumulatedMessage", "-n", chat.where, "-g", "CG", "-t", "T")
         await admin.create_topic("T", queues=4)
         assert (await other.group.leader()).metadata.topics["T"].is_lite
+
+
+async def test_leaders_refuse_a_new_group_from_any_tool(tmp_path: Path) -> None:
+    async with opened(tmp_path) as chat, second_group(chat, "Z", has_topic=False) as other:
+        await chat.send("a1")
+        for attributes in (None, "+message.type=LITE"):
+            refused = await other.ask(topic_request("T", 2, attributes=attributes), 29)
+            assert "would overtake" in refused.remark
+        both = TopicConfigList(topic_config_list=[TopicConfig(topic_name=name) for name in "TU"])
+        listed = request(RequestCode.UPDATE_AND_CREATE_TOPIC_LIST, body=both.encode())
+        assert "The other 1 are stored" in (await other.ask(listed, 29)).remark
+        assert (await other.group.leader()).metadata.topics.keys() & {*"TU"} == {"U"}
+        announced = topic_request("T", 2)
+        announced.ext["layout"] = "RaftNode00:2;Z:2"
+        await chat.ask(announced, 29)
+        for perm in (4, 6):
+            await chat.ask(topic_request("T", 2, perm))
+
+
+async def test_each_leader_checks_all_groups(tmp_path: Path) -> None:
+    async with opened(tmp_path) as chat, second_group(chat, "Z") as other:
+        await other.send("a1")
+        for group in (chat, other):
+            await group.ask(topic_request("T", 4), 29)
+            await group.ask(topic_request("T", 2, perm=4), 29)
+            await group.ask(topic_request("T", 2, attributes="+message.type=LITE"))
+        async with Admin(chat.where) as admin:
+            await admin.create_topic("T", queues=2)
+        await other.group.stop()
+        assert "Z may have unfinished" in (await chat.ask(topic_request("T", 4), 29)).remark
+        await chat.ask(topic_request("T", 2))
+
+
+@pytest.mark.parametrize("is_spread", [False, True])
+async def test_a_producer_cannot_use_its_route_from_before_a_change(tmp_path, is_spread) -> None:
+    async def queues_of(producer: Producer) -> list[object]:
+        return [(await producer.send("T", "x", key=f"session-{n}")).queue for n in range(20)]
+
+    async with (
+        opened(tmp_path) as chat,
+        second_group(chat, "Z", has_topic=False),
+        Producer("old", chat.where) as old,
+        chat.consumer(*(f"session-{n}" for n in range(20))),
+    ):
+        address = (await chat.group.leader()).config.address
+        target = ("-c", CLUSTER) if is_spread else ("-b", address)
+        before, topic = await queues_of(old), ("-n", chat.where, "-t", "T")
+        for count in ("4", "8"):
+            await mqadmin("skipAccumulatedMessage", *topic, "-g", "CG")
+            changed = await mqadmin("updateTopic", *topic, *target, "-r", count, "-w", count)
+            assert changed.code == 0, changed.err
+            after = await queues_of(old)
+            await old._instance._refresh_routes({"T": False})
+            assert before != after == await queues_of(old)
+            before = after
