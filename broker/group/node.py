@@ -158,7 +158,7 @@ class Node(BrokerNode):
 
     def slow_peers(self) -> set[str]:
         """Return the other members that are connected to this node, but do not keep up."""
-        return self.log.core.laggards.keys() & self.log.members.linked
+        return {peer for peer in self.log.core.laggards if peer in self.log.members.linked}
 
     # --- role ---------------------------------------------------------------------------------
 
