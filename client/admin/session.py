@@ -193,7 +193,9 @@ class Session:
                     f"the name server {address} did not accept the change: {e}"
                     for address, e in problems.items()
                 ),
-                "All other name servers have the change. Repeat the command for the failed ones.",
+                "All other name servers have the change. Repeat the command for the failed ones."
+                if answers
+                else "Remove that cause, and repeat the command.",
             )
         return answers
 

@@ -134,6 +134,10 @@ async def test_error_names_the_name_server_that_refused_a_change(three):
             await session.update_name_servers(Code.PUT_KV_CONFIG, put)
 
     assert [app.server.kv.get("ns", "k") for app in three] == ["v", None, "v"]
+    async with Session(addresses(three)[1:2]) as session:
+        with pytest.raises(AdminError) as refused:
+            await session.update_name_servers(Code.PUT_KV_CONFIG, put)
+    assert "have the change" not in str(refused.value)
 
 
 async def test_finds_brokers_through_any_name_server(three, make_broker):
