@@ -71,6 +71,8 @@ _MEMBERS_TIMEOUT_MS = 3000
 _COMMIT_TIMEOUT_MS = 1500
 # Brokers release a lock on a queue after this time.
 LOCK_LIFE_S = 60.0
+# The interval of renewals while another member waits for a lock, which a new leader does not know.
+_RELOCK_S = 1.0
 # A member commits and unlocks in this time after the last message of a queue.
 _HAND_OVER_GRACE_S = 5.0
 # A stop never moves a message to the dead-letter topic.
@@ -261,6 +263,10 @@ class Member(Inbox[Received]):
     def waits_for_acknowledgements(self) -> bool:
         return self.ready.is_ordered or any(a.is_full for a in self.assignments.copy().values())
 
+    def is_handing_over(self, queue: MessageQueue) -> bool:
+        """Return whether another member waits for the queue's messages in progress."""
+        return queue in self._leaving
+
     def _is_in_progress(self, queue: ProcessQueue) -> bool:
         """Return whether a message of the queue is being processed or sent back."""
         entries = self.in_progress.copy().values()
@@ -388,12 +394,14 @@ class Member(Inbox[Received]):
     async def _drain(self, locks: QueueLocks, queue: ProcessQueue) -> None:
         is_in_progress = partial(self._is_in_progress, queue)
         is_ordered = self.ready.is_ordered
-        wait_s = REBALANCE_S if is_ordered else self._options.hand_over_s
+        wait_s = _RELOCK_S if is_ordered else self._options.hand_over_s
+        warned_s = monotonic()
         await self.wait_while(is_in_progress, wait_s)
         # Without the lock, the next member would handle the same key at the same time.
         while is_ordered and is_in_progress():
-            text = "%s is paused until a handler ends, then it moves; handler_timeout= limits that"
-            log.warning(text, queue.queue)
+            if monotonic() - warned_s >= REBALANCE_S:
+                warned_s = monotonic()
+                log.warning("%s is paused until a handler ends; see mqadmin doctor", queue.queue)
             await locks.lock([queue.queue])
             await self.wait_while(is_in_progress, wait_s)
 

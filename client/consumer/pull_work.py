@@ -114,6 +114,8 @@ class PullWork(Work[Received]):
     @override
     def holds_up_its_queue(self, received: Received) -> bool:
         queue = received.process_queue
+        if self._member.is_handing_over(queue.queue):
+            return True
         return received.offset == queue.committable and received.assignment.waits_for_oldest(queue)
 
     @override

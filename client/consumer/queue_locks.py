@@ -46,6 +46,8 @@ class QueueLocks:
         self.held: set[MessageQueue] = set()
         # Queues whose last lock or unlock has no response; the broker may have them locked.
         self._unanswered: set[MessageQueue] = set()
+        # Queues whose last ordered lock was refused.
+        self._refused: set[MessageQueue] = set()
         # By topic: the owners of all queues at the last call of `take`, and since when this member
         # waits for a lock.
         self._owners: dict[str, dict[MessageQueue, str]] = {}
@@ -113,6 +115,8 @@ class QueueLocks:
                 self.held.difference_update(part)
                 if code == RequestCode.LOCK_BATCH_MQ:
                     self.held |= locked
+                    if self._patience_s is None:
+                        self._refused = self._refused.union(part) - locked
 
     async def _ask(self, code: RequestCode, queues: list[MessageQueue]) -> set[MessageQueue] | None:
         """Return the queues that the broker has locked; None if it has not answered."""
@@ -120,14 +124,12 @@ class QueueLocks:
         address = route.master(queues[0].broker_name) if route else None
         if address is None:
             return None
-        keys = [
-            QueueKey(topic=q.topic, broker_name=q.broker_name, queue_id=q.queue_id) for q in queues
-        ]
         body = LockBatchBody(
             consumer_group=self._group,
             client_id=self._instance.client_id,
-            mq_set=keys,
+            mq_set=_keys(queues),
             unordered=None if self._patience_s is None else True,
+            lmq_refused=_keys(self._refused.intersection(queues)) or None,
         )
         command = request(code, body=body.encode())
         try:
@@ -139,6 +141,10 @@ class QueueLocks:
             is_free = isinstance(e, BrokerRefused) and self._patience_s is not None
             return set(queues) if is_free else None
         return {MessageQueue(k.topic, k.broker_name, k.queue_id) for k in locked}
+
+
+def _keys(queues: Iterable[MessageQueue]) -> list[QueueKey]:
+    return [QueueKey(topic=q.topic, broker_name=q.broker_name, queue_id=q.queue_id) for q in queues]
 
 
 def _by_broker(queues: Iterable[MessageQueue]) -> list[list[MessageQueue]]:

@@ -10,6 +10,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state.order_locks import GONE_MS
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -67,6 +68,9 @@ def _lock(broker: RequestContext, body: LockBatchBody) -> list[MessageQueue]:
     counts = {name: _queue_count(broker, name) for name in {q.topic for q in body.mq_set}}
     queues = [queue for queue in body.mq_set if 0 <= queue.queue_id < counts[queue.topic]]
     group, ordered, prepare = body.consumer_group, not body.unordered, broker.modes.prepare_lock
+    if body.lmq_refused and broker.modes.awaits_locks(group, GONE_MS):
+        refused = set(body.lmq_refused)  # their holders at the previous leader come first
+        queues = [queue for queue in queues if queue not in refused]
     queues = [q for q in queues if prepare(GroupQueue(group, q.topic, q.queue_id), ordered=ordered)]
     members = set(broker.clients.consumer_ids(group))
     return broker.locks.lock(group, body.client_id, queues, mono_ms(), members, ordered=ordered)

@@ -26,13 +26,19 @@ class GroupList(Body):
 
 
 class LockBatchBody(Body):
-    """Body of 41 and 42; `unordered`: ledgermq's consumer locks only for a clean hand-over."""
+    """Body of 41 and 42.
+
+    Attributes:
+        unordered: ledgermq's consumer locks only for a clean hand-over.
+        lmq_refused: the queues that its previous request has not got.
+    """
 
     consumer_group: str = ""
     client_id: str = ""
     only_this_broker: bool = False
     mq_set: list[MessageQueue] = []
     unordered: bool | None = None
+    lmq_refused: list[MessageQueue] | None = None
 
 
 class LockOkBody(Body):

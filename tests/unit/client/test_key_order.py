@@ -6,7 +6,7 @@ from collections import defaultdict
 import pytest
 
 from ledgermq.base.tasks import cancel_all
-from ledgermq.client.consumer import member
+from ledgermq.client.consumer import handler_watch, member
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.queue_locks import QueueLocks
 from ledgermq.remoting.bodies.consumer import LockBatchBody
@@ -113,6 +113,7 @@ async def test_a_message_of_a_reset_queue_does_not_block_its_key(cluster):
 
 async def test_a_queue_moves_to_another_member_after_its_last_message(cluster, monkeypatch):
     monkeypatch.setattr(member, "REBALANCE_S", 0.02)
+    monkeypatch.setattr(member, "_RELOCK_S", 0.02)
     for queue_id in range(2):
         for i in range(3):
             cluster.put("T", queue_id, b"%d%d" % (queue_id, i))
@@ -150,6 +151,31 @@ async def test_a_queue_moves_to_another_member_after_its_last_message(cluster, m
     for queue_id in (b"0", b"1"):
         assert [b[1:] for b in seen if b[:1] == queue_id] == [b"0", b"1", b"2"]
     assert not cluster.broker.locks
+
+
+async def test_a_hung_handler_times_out_when_its_queue_must_move(cluster, monkeypatch):
+    monkeypatch.setattr(handler_watch, "HOLD_UP_S", 0.05)
+    monkeypatch.setattr(handler_watch, "_TICK_S", 0.01)
+    for queue_id in range(2):
+        cluster.put("T", queue_id, b"%d" % queue_id)
+    hanging = set()
+
+    async def hang(message):
+        hanging.add(message.body)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            hanging.remove(message.body)
+
+    one, two = (consumer(cluster, ordered=True, drain_timeout=0.01) for _ in range(2))
+    async with one:
+        running = asyncio.create_task(one.run(hang))
+        await until(lambda: len(hanging) == 2)
+        async with two, asyncio.timeout(10):
+            async for moved in two:
+                assert hanging == {b"0", b"1"} - {moved.body}
+                break
+    await running
 
 
 async def test_close_releases_a_lock_whose_response_has_not_arrived(cluster, monkeypatch):
