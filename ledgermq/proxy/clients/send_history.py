@@ -10,7 +10,7 @@ from ledgermq.client.result import MessageQueue
 from .traits import Traits
 
 # The first sends of a connection may be retries of calls to an mqproxy that has died. Their
-# lookup triples the leader's CPU time for a send.
+# lookup multiplies the leader's CPU time for a send.
 _FIRST_MS, _FIRST_SENDS = 5000, 4096
 _MAX_CONNECTIONS: Final = 64
 _MAX_IDS, _MAX_ID_CHARS = 1024, 128
