@@ -200,6 +200,8 @@ class PopInbox(Inbox[Leased]):
             once.forget(source)
             is_ahead = len(found.messages) > (demand.free or 1)
             self._receive(found, demand)
+            if len(found.messages) < demand.free:  # no backlog, so the handlers start first
+                await asyncio.sleep(0)
 
     def _room(self) -> int:
         """Return how many further messages could start at once; below 0 if so many wait."""

@@ -115,6 +115,8 @@ async def take_by_key(broker: RequestContext, p: Search, queue: GroupQueue) -> N
     if keys.parked_size:
         broker.lite.parking.unpark(p.subscriber, queue)
     cursor = _cursor(broker, p, queue)
+    if keys.table(queue) is None and cursor == _scan_end(broker, queue):
+        return
     if _has_room(broker, p):
         await _scan(broker, p, queue, cursor)
     if (table := keys.table(queue)) is not None and _has_room(broker, p):
