@@ -144,6 +144,11 @@ def _filter(
             f"the consumer's subscription not exist: {header.topic}",
         )
     if found.sub_version < header.sub_version:
+        # Java's client drops the heartbeat of a rebalance while another one is under way, and would
+        # get nothing for 30 s. It checks the tags of all messages itself.
+        members = broker.clients.pulling_members(header.consumer_group)
+        if header.expression_type == "TAG" and {one.language for one in members} == {"JAVA"}:
+            return None, None
         raise PeerError(
             ResponseCode.SUBSCRIPTION_NOT_LATEST, "the consumer's subscription not latest"
         )

@@ -47,6 +47,7 @@ async def heartbeat(
     expression: str,
     model: str = "CLUSTERING",
     kind: str = "TAG",
+    language: str = "GO",
 ) -> None:
     body = (
         '{"clientID":"c","consumerDataSet":[{"groupName":"CG","consumeType":"CONSUME_PASSIVELY",'
@@ -54,7 +55,9 @@ async def heartbeat(
         f'"subscriptionDataSet":[{{"topic":"T","subString":"{expression}","subVersion":{version},'
         f'"expressionType":"{kind}"}}]}}]}}'
     )
-    assert (await group.ask(app, request(RequestCode.HEART_BEAT, {}, body.encode()))).code == 0
+    command = request(RequestCode.HEART_BEAT, {}, body.encode())
+    command.language = language
+    assert (await group.ask(app, command)).code == 0
 
 
 async def filled(group: Brokers, count: int = 5, queues: int = 1) -> BrokerApp:
@@ -224,6 +227,21 @@ async def test_pull_without_a_subscription_uses_that_of_the_heartbeat(tmp_path: 
         assert [m.body for m in decode_records(reply.body)] == [b"m1", b"m3"]
         assert (await group.ask(app, pull_request("T", 0, sys_flag=0, sub_version=8))).code == 25
         assert (await group.ask(app, pull_request("Other", 0, sys_flag=0))).code == 24
+
+
+async def test_java_gets_all_tags_until_its_next_heartbeat(tmp_path: Path) -> None:
+    async with Brokers(tmp_path) as group:
+        app = await filled(group)
+
+        async def pull(kind: str) -> tuple[int, int]:
+            command = pull_request("T", 0, sys_flag=0, sub_version=8, expression_type=kind)
+            reply = await group.ask(app, command)
+            return reply.code, len(decode_records(reply.body))
+
+        await heartbeat(group, app, 7, "Tag1", language="JAVA")
+        assert [await pull("TAG"), await pull("SQL92")] == [(0, 5), (25, 0)]
+        await heartbeat(group, app, 8, "Tag1", language="JAVA")
+        assert await pull("TAG") == (0, 2)
 
 
 async def test_consume_stats_show_pulled_messages_as_in_flight(tmp_path: Path) -> None:
