@@ -12,9 +12,6 @@ from .sides import Side
 WARM_UP_S: dict[Client, float] = {"lean": 1.0, "java": 5.0, "python": 1.0, "blocking": 1.0}
 _QUICK_SHARE = 0.4
 _MANY_TOPICS_WARM_UPS = 4
-# `grpc-send` omits the calls of a client's start. So mqproxy takes it for one that reconnects, and
-# has the leader look its sends up for this time.
-_GRPC_LOOKUPS_S = 5.0
 # The Python client by protocol and kind of client.
 _LIBRARIES = {
     ("remoting", "python"): "ledgermq",
@@ -48,8 +45,7 @@ class Commands:
         """Send for `seconds`."""
         if load.client == "java":
             return self._java_send(peer, load, topic, seconds)
-        warm_up_s = self.warm_up_s(load) + _GRPC_LOOKUPS_S * (side.protocol == "grpc")
-        timing = flags(seconds=float(seconds), warm_up=warm_up_s)
+        timing = flags(seconds=float(seconds), warm_up=float(self.warm_up_s(load)))
         shape = flags(
             connections=load.connections, in_flight=load.in_flight, size=load.size, batch=load.batch
         )

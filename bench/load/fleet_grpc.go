@@ -31,11 +31,20 @@ type grpcFleet struct {
 	senders   []*channel
 }
 
-func newGrpcFleet(f *fleet) (fleetClients, error) {
-	host, port, _ := net.SplitHostPort(f.o.address)
+func grpcEndpoints(address string) []byte {
+	host, port, _ := net.SplitHostPort(address)
 	number, _ := strconv.Atoi(port)
-	g := &grpcFleet{fleet: f, senders: make([]*channel, f.producers()),
-		endpoints: slices.Concat(protoNumber(1, 1), protoParts(2, protoText(1, host), protoNumber(2, uint64(number))))}
+	return slices.Concat(protoNumber(1, 1), protoParts(2, protoText(1, host), protoNumber(2, uint64(number))))
+}
+
+// grpcSettings returns a client's first message on its Telemetry stream.
+func grpcSettings(kind uint64, endpoints, role []byte) []byte {
+	agent := protoParts(7, protoNumber(1, 1), protoText(2, "5.2.0"), protoText(3, "Linux"), protoText(4, "load-host"))
+	return protoParts(2, protoNumber(1, kind), protoBytes(2, endpoints), protoBytes(4, protoNumber(1, 3)), role, agent)
+}
+
+func newGrpcFleet(f *fleet) (fleetClients, error) {
+	g := &grpcFleet{fleet: f, senders: make([]*channel, f.producers()), endpoints: grpcEndpoints(f.o.address)}
 	return g, each(f.producers(), fewProducers, func(n int) (err error) {
 		var topics, publishing [][]byte
 		for topic := n % f.o.topics; topic < f.o.topics; topic += f.producers() {
@@ -60,8 +69,7 @@ func (g *grpcFleet) connect(number int, kind uint64, topics [][]byte, group, rol
 		}
 		g.repeat(c, 30*time.Second, "QueryRoute", request)
 	}
-	agent := protoParts(7, protoNumber(1, 1), protoText(2, "5.2.0"), protoText(3, "Linux"), protoText(4, "load-host"))
-	c.wait("Telemetry", protoParts(2, protoNumber(1, kind), protoBytes(2, g.endpoints), protoBytes(4, protoNumber(1, 3)), role, agent))
+	c.wait("Telemetry", grpcSettings(kind, g.endpoints, role))
 	g.repeat(c, 10*time.Second, "Heartbeat", slices.Concat(group, protoNumber(2, kind)))
 	return c, nil
 }

@@ -6,9 +6,12 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"io"
 	"net"
 	"os"
+	"slices"
 	"strconv"
+	"time"
 )
 
 // Kinds and flags of HTTP/2 frames that the load uses.
@@ -35,6 +38,8 @@ const (
 	grpcPrefixBytes = 5
 	grpcSent        = 20000
 	requestIDDigits = 32
+	// The calls of a producer's start take the streams 1 and 3.
+	firstSendStream = 5
 )
 
 // grpcSender makes SendMessage calls of RocketMQ 5. It does not watch the server's window, which a few
@@ -54,8 +59,8 @@ type grpcSender struct {
 // grpcSend runs `load grpc-send`.
 func grpcSend(o *options) (*result, error) {
 	var sockets []int
-	for range o.connections {
-		fd, err := grpcSocket(o.address)
+	for id := range o.connections {
+		fd, err := grpcSocket(o, id)
 		if err != nil {
 			return nil, err
 		}
@@ -69,19 +74,70 @@ func grpcSend(o *options) (*result, error) {
 }
 
 // grpcSocket opens a connection on which the server may send without a limit.
-func grpcSocket(address string) (int, error) {
-	nc, err := net.DialTimeout("tcp", address, dialTimeout)
+func grpcSocket(o *options, id int) (int, error) {
+	nc, err := net.DialTimeout("tcp", o.address, dialTimeout)
 	if err != nil {
 		return -1, err
 	}
 	window := binary.BigEndian.AppendUint32([]byte{0, 4}, h2MaxWindow)
 	start := appendH2([]byte(h2Preface), h2Settings, 0, 0, window)
 	start = appendH2(start, h2Window, 0, 0, binary.BigEndian.AppendUint32(nil, h2MaxWindow-h2Window0))
-	if _, err := nc.Write(start); err != nil {
+	if err := startProducer(nc, start, o, id); err != nil {
 		nc.Close()
 		return -1, err
 	}
 	return takeOver(nc)
+}
+
+// startProducer writes `out`, asks for the route and sends the settings, as every client does. Otherwise
+// mqproxy would take the first sends for the retries of a client that reconnects.
+func startProducer(nc net.Conn, out []byte, o *options, id int) error {
+	if err := nc.SetDeadline(time.Now().Add(callTimeout)); err != nil {
+		return err
+	}
+	topic, endpoints := protoBytes(1, protoText(2, o.topic)), grpcEndpoints(o.address)
+	requests := [][]byte{slices.Concat(topic, protoBytes(2, endpoints)), grpcSettings(grpcProducer, endpoints, protoParts(5, topic))}
+	for n, method := range []string{"QueryRoute", "Telemetry"} {
+		stream, block := uint32(2*n+1), []byte(hpackStatic)
+		for _, h := range grpcHeaders(method, o.address, id) {
+			block = appendText(appendText(append(block, 0), h[0]), h[1])
+		}
+		out = appendH2(out, h2Headers, h2EndHeaders, stream, block)
+		if _, err := nc.Write(appendH2(out, h2Data, h2End, stream, grpcFramed(requests[n]))); err != nil {
+			return err
+		}
+		if err := awaitResponse(nc, stream); err != nil {
+			return fmt.Errorf("%s: %w", method, err)
+		}
+		out = appendH2(nil, h2Settings, h2End, 0, nil)
+	}
+	return nil
+}
+
+// awaitResponse skips frames up to a stream's first message or its end.
+func awaitResponse(nc net.Conn, stream uint32) error {
+	for head := make([]byte, h2HeadBytes); ; {
+		if _, err := io.ReadFull(nc, head); err != nil {
+			return err
+		}
+		_, err := io.CopyN(io.Discard, nc, int64(binary.BigEndian.Uint32(head)>>8))
+		if err != nil || binary.BigEndian.Uint32(head[5:]) == stream && (head[3] == h2Data || head[4]&h2End != 0) {
+			return err
+		}
+	}
+}
+
+func grpcHeaders(method, address string, id int) [][2]string {
+	return [][2]string{
+		{":path", "/apache.rocketmq.v2.MessagingService/" + method}, {":authority", address},
+		{"content-type", "application/grpc"}, {"te", "trailers"}, {"grpc-timeout", "3000m"},
+		{"x-mq-client-id", fmt.Sprintf("load@%d@%d@0", os.Getpid(), id)}, {"x-mq-language", "JAVA"},
+		{"x-mq-protocol", "v2"}, {"x-mq-client-version", "5.2.0"},
+	}
+}
+
+func grpcFramed(request []byte) []byte {
+	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request))), request...)
 }
 
 // appendH2 adds a frame of HTTP/2.
@@ -96,12 +152,7 @@ func newGrpcSender(o *options) *grpcSender {
 		firstUniq: uint64(origin.UnixMilli()) << counterBits,
 	}
 	for id := range o.connections {
-		headers := [][2]string{
-			{":path", "/apache.rocketmq.v2.MessagingService/SendMessage"}, {":authority", o.address},
-			{"content-type", "application/grpc"}, {"te", "trailers"}, {"grpc-timeout", "3000m"},
-			{"x-mq-client-id", fmt.Sprintf("load@%d@%d@0", os.Getpid(), id)}, {"x-mq-language", "JAVA"},
-			{"x-mq-protocol", "v2"}, {"x-mq-client-version", "5.2.0"},
-		}
+		headers := grpcHeaders("SendMessage", o.address, id)
 		first := []byte(hpackStatic)
 		s.later = []byte(hpackStatic)
 		for i, h := range headers {
@@ -131,7 +182,7 @@ func (s *grpcSender) makeMessage(o *options) {
 	request := protoBytes(1, bytes.Join([][]byte{
 		protoBytes(1, topic), protoBytes(3, system), protoBytes(4, body),
 	}, nil))
-	s.message = append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request))), request...)
+	s.message = grpcFramed(request)
 	uniqAt := bytes.Index(s.message, []byte(id)) + len(uniqPrefix)
 	s.marks = recordMarks{len(s.message) - o.size, uniqAt}
 }
@@ -149,7 +200,7 @@ func protoNumber(number int, value uint64) []byte {
 
 // appendRequest adds a call with one message.
 func (s *grpcSender) appendRequest(dst []byte, c *conn, _ int, token uint32, _ int64) []byte {
-	stream := 2*s.calls[c.id] + 1
+	stream := 2*s.calls[c.id] + firstSendStream
 	block := s.later
 	if s.calls[c.id] == 0 {
 		block = s.first[c.id]

@@ -18,7 +18,7 @@ func TestCallHasItsHeadersAndMessage(t *testing.T) {
 	if strings.Contains(string(later), "JAVA") || len(later) > len(first)-200 {
 		t.Errorf("the second call has headers in full: %q", later)
 	}
-	if first[8] != 1 || later[8] != 3 {
+	if first[8] != 5 || later[8] != 7 {
 		t.Errorf("streams %d and %d", first[8], later[8])
 	}
 	if !bytes.HasSuffix(later, []byte("\x22\x100000000000000002")) {

@@ -36,6 +36,8 @@ _PREFACE_BYTES, _GRPC_PREFIX_BYTES = 24, 5
 # In HPACK: status 200 with the content type, and the status of a successful call.
 _RESPONSE_HEADERS = b"\x88\x0f\x10\x10application/grpc"
 _TRAILERS = b"\x00\x0bgrpc-status\x010"
+# The load first asks for a route and sends its settings.
+_FIRST_SEND_STREAM = 5
 _QUEUES, _TIMEOUT_MS = 8, 3000
 _CONFIG = ProxyConfig()
 
@@ -68,6 +70,9 @@ class Calls(asyncio.Protocol):
             at = start + size
             if kind == _HEADERS:
                 self._decoder.decode(data[start:at])
+            elif kind == _DATA and stream < _FIRST_SEND_STREAM:
+                flags = _END_STREAM | _END_HEADERS
+                self._outbox.send(_frame(_HEADERS, flags, stream, _RESPONSE_HEADERS + _TRAILERS))
             elif kind == _DATA:
                 self._send(stream, data[start + _GRPC_PREFIX_BYTES : at])
         self._rest = data[at:]
