@@ -27,9 +27,10 @@ else:
 
 def with_blocking_messages(
     method: Callable[P, Coroutine[Any, Any, list[AsyncMessageExt]]],
-) -> Callable[P, Coroutine[Any, Any, list[MessageExt | Any]]]:
-    """Tell type checkers that a method returns `sync.MessageExt`.
+) -> Callable[P, Coroutine[Any, Any, list[Any]]]:
+    """Let type checkers accept a method's messages as `sync.MessageExt`.
 
-    With `Any` they also accept the result as a list of `ledgermq.MessageExt`, its released type.
+    The result must stay a list of `ledgermq.MessageExt`, its released type. Lists are invariant,
+    so pyright allows both only with `Any`.
     """
     return method
