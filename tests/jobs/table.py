@@ -25,8 +25,9 @@ FRESH_CPU_MINUTES, PURE_SEEDS = 5, range(100, 230)
 COMBINED_SEEDS, COMBINED_SEEDS_PER_JOB = range(20), 10
 SMALL_CASES_NODES = 4
 
-# Files whose tests assert a latency.
+# Files whose tests assert a latency, or start so many workers that other jobs would time out.
 _ALONE = {
+    "tests/chaos/workers/test_promises.py",
     "tests/interop/workers/test_table.py",
     "tests/interop/relay/test_cost.py",
     "tests/interop/relay/test_drill.py",
