@@ -85,25 +85,39 @@ class OtherGroups:
         return set()
 
     async def route(self, topic: str) -> TopicRouteData:
-        """Return a topic's route from the first name server that has one; else raise PeerError."""
-        code, ext = RequestCode.GET_ROUTEINFO_BY_TOPIC, RouteRequest(topic=topic).to_ext()
-        async with aclosing(self._ask_name_servers(code, ext)) as bodies:
-            async for body in bodies:
-                return TopicRouteData.decode(body)
-        raise PeerError(ResponseCode.TOPIC_NOT_EXIST, f"no name server has a route of {topic}")
+        """Return a topic's route from the first name server that has one.
 
-    async def _ask_name_servers(
-        self, code: int, ext: dict[str, str] | None = None
-    ) -> AsyncGenerator[bytes]:
+        Raises:
+            PeerError: 17 if a name server reports that it has none, else 14.
+        """
+        code, ext = RequestCode.GET_ROUTEINFO_BY_TOPIC, RouteRequest(topic=topic).to_ext()
+        error = PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "no name server responds")
+        async with aclosing(self._responses(code, ext)) as answers:
+            async for answer in answers:
+                if answer.code == ResponseCode.SUCCESS:
+                    return TopicRouteData.decode(answer.body)
+                if answer.code == ResponseCode.TOPIC_NOT_EXIST:
+                    error = PeerError(answer.code, f"no name server has a route of {topic}")
+        raise error
+
+    async def _ask_name_servers(self, code: int) -> AsyncGenerator[bytes]:
         """Yield the bodies of their successful responses."""
+        async with aclosing(self._responses(code)) as answers:
+            async for answer in answers:
+                if answer.code == ResponseCode.SUCCESS:
+                    yield answer.body
+
+    async def _responses(
+        self, code: int, ext: dict[str, str] | None = None
+    ) -> AsyncGenerator[RemotingCommand]:
         asked = ask_in_turn(
             self._config.namesrv_addr,
             lambda server: self._client.request(server, request(code, ext), _TIMEOUT_MS),
         )
         async with aclosing(asked) as outcomes:
             async for _, answer in outcomes:
-                if isinstance(answer, RemotingCommand) and answer.code == ResponseCode.SUCCESS:
-                    yield answer.body
+                if isinstance(answer, RemotingCommand):
+                    yield answer
 
     async def close(self) -> None:
         """Close the connections."""

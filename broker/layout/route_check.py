@@ -3,11 +3,16 @@
 They may if an operator has changed the topic, for example with `updateTopic`. They must not if the
 route only lacks a broker group that is down or not registered yet: the other groups would accept
 its keys without a cut.
+
+A lite topic stores such a route as its layout. If its senders were offered the stored mark instead,
+they could keep their route after a later change back to that mark.
 """
 
 import asyncio
 from contextlib import suppress
 from typing import Final
+
+from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
@@ -19,6 +24,7 @@ from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import PERM_WRITE
 
 from .other_groups import OtherGroups
+from .store import LayoutStore
 
 # A checked route counts for this long; a sender tries again after 500 ms.
 _VALID_MS: Final = 3000
@@ -28,7 +34,8 @@ _PAUSE_S: Final = 0.2
 class RouteCheck:
     """Checks the routes of topics in the background, when senders ask for it."""
 
-    def __init__(self, others: OtherGroups) -> None:
+    def __init__(self, stored: LayoutStore, others: OtherGroups) -> None:
+        self._stored = stored
         self._others = others
         # Topic -> the mark of its complete route, and when that was requested.
         self._complete: dict[str, tuple[int, int]] = {}
@@ -54,7 +61,12 @@ class RouteCheck:
             missing = [name for name, n in layout.queues.items() if n and name not in listed]
             if all([await self._has_deleted(name, topic) for name in missing]):
                 counts = {q.broker_name: q.write_queue_nums for q in queues if q.perm & PERM_WRITE}
-                self._complete[topic] = layout_mark(counts), now_ms
+                mark = layout_mark(counts)
+                if not self._stored.is_lite(topic):
+                    self._complete[topic] = mark, now_ms
+                elif mark != layout.mark:
+                    routed = replace(layout, queues=dict.fromkeys(listed, 0) | counts, mark=mark)
+                    await self._stored.replace_layout(topic, layout, routed)
         await asyncio.sleep(_PAUSE_S)
 
     async def _has_deleted(self, broker_name: str, topic: str) -> bool:

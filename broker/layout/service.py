@@ -46,7 +46,7 @@ class Layouts:
     ) -> None:
         self.stored = LayoutStore(node, config.broker_name)
         self.others = others
-        self.routes = RouteCheck(others)
+        self.routes = RouteCheck(self.stored, others)
         self._node = node
         self._config = config
         self._clients = clients

@@ -99,10 +99,9 @@ class LayoutStore:
         name = settings.topic_name
         deleted_ms = self._deleted_ms.get(name)
         is_again = deleted_ms is not None and mono_ms() - deleted_ms < _OLD_ROUTES_MS
-        known = self._node.metadata.topics.get(name)
-        is_resized = known is not None and known.write_queue_nums != settings.write_queue_nums
+        is_new_lite = settings.is_lite and name not in self._node.metadata.topics
         # Even a single group must then reject the keys that were placed by the previous route.
-        needs_mark = (is_again and not self.get(name)) or (is_resized and settings.is_lite)
+        needs_mark = is_again and not self.get(name)
         try:
             if queues or needs_mark:
                 self._node.require(Feature.LAYOUTS)
@@ -110,6 +109,8 @@ class LayoutStore:
             queues, needs_mark = {}, False
 
         def with_layout(topic: TopicConfig) -> TopicConfig:
+            if is_new_lite and queues:
+                return layouts.resumed(topic, queues, wall_ms() + SETTLE_MS)
             topic = _with_groups(topic, queues, is_current=True)
             return _with_own_mark(topic, self.broker_name) if needs_mark else topic
 
@@ -121,6 +122,27 @@ class LayoutStore:
     async def add_groups(self, topic: str, queues: Mapping[str, int]) -> TopicLayout:
         """Add broker groups to a topic's layout without a cut; see `layouts.with_groups`."""
         return await self.edit_topic(topic, partial(_with_groups, queues=queues))
+
+    async def pause(self, topic: str) -> list[int]:
+        """Reject a lite topic's keyed sends for up to `SETTLE_MS`; return its queue ends."""
+        await self.edit_topic(topic, lambda t: layouts.paused(t, wall_ms() + SETTLE_MS))
+        known = self._node.metadata.topics.get(topic)
+        return self._ends(known) if known else []
+
+    async def resume(self, topic: str, queues: Mapping[str, int]) -> None:
+        """End a pause; see `layouts.resumed`."""
+        await self.edit_topic(topic, lambda t: layouts.resumed(t, queues, wall_ms() + SETTLE_MS))
+
+    def is_lite(self, topic: str) -> bool:
+        """Whether a topic exists and is a lite topic."""
+        known = self._node.metadata.topics.get(topic)
+        return known is not None and known.is_lite
+
+    async def replace_layout(self, topic: str, old: TopicLayout, new: TopicLayout) -> None:
+        """Replace a topic's layout, unless it has changed since `old` was read."""
+        await self.edit_topic(
+            topic, lambda t: replace(t, stored_layout=new) if t.layout == old else t
+        )
 
     async def cut(
         self, change: LayoutChange, ordered: Collection[str], presumed: Collection[str]

@@ -86,7 +86,7 @@ class TopicKeeper:
         self._unlocked_ms: dict[str, int] = {}
         self._holds: dict[str, Hold] = {}
         self._once = LogOnce(log, _LOG_AGAIN_MS)
-        # The change that this node has last seen unsettled, and since when.
+        # The `settles_ms` of the change that this node has last seen unsettled, and since when.
         self._settling = (0, 0)
         self._expiry_ms = mono_ms()
 
@@ -130,8 +130,8 @@ class TopicKeeper:
             await self._finish_change(layout)
             return
         if layout.phase is Phase.PUBLISHED and self._is_due(layout):
-            change = LayoutChange(topic=self._topic, number=layout.number, phase=Phase.SETTLED)
-            await self._stored.advance(change)
+            settled = replace(layout, phase=Phase.SETTLED)
+            await self._stored.replace_layout(self._topic, layout, settled)
         if layout.presumed and self._knows_all_locks():
             await self._stored.edit(
                 self._topic, lambda now: layouts.with_known_order(now, now.presumed, ordered=False)
@@ -174,8 +174,8 @@ class TopicKeeper:
 
     def _is_due(self, layout: TopicLayout) -> bool:
         """Whether a change may settle; its time may be from a leader whose clock was ahead."""
-        if self._settling[0] != layout.number:
-            self._settling = layout.number, mono_ms()
+        if self._settling[0] != layout.settles_ms:
+            self._settling = layout.settles_ms, mono_ms()
         return wall_ms() >= layout.settles_ms or mono_ms() - self._settling[1] >= store.SETTLE_MS
 
     # --- consumer groups ----------------------------------------------------------------------

@@ -27,6 +27,8 @@ MAX_CUTS: Final = 256
 MAX_ENDS: Final = 65_536
 MAX_BROKERS: Final = 64
 MAX_ORDERED_GROUPS: Final = 1024
+# The mark of a lite topic that accepts no route; 1 is that of a route without write queues.
+_PAUSED: Final = 2
 
 
 # --- senders and consumers ------------------------------------------------------------------------
@@ -181,9 +183,9 @@ def with_settings(settings: TopicConfig, topic: TopicConfig) -> TopicConfig:
     """
     layout = layout_of(topic)
     is_smaller = settings.read_queue_nums < topic.read_queue_nums
-    if layout.phase < Phase.SETTLED and (
-        settings.write_queue_nums != topic.write_queue_nums or is_smaller
-    ):
+    is_lite = settings.is_lite or topic.is_lite
+    is_changing = layout.phase < (Phase.PUBLISHED if is_lite else Phase.SETTLED)
+    if is_changing and (settings.write_queue_nums != topic.write_queue_nums or is_smaller):
         raise PeerError(
             ResponseCode.INVALID_PARAMETER,
             f"topic {topic.topic_name} has just got a new layout; change its queues with mqadmin"
@@ -223,6 +225,40 @@ def without_broker(layout: TopicLayout, name: str) -> TopicLayout:
         for cut in layout.cuts
     ]
     return replace(layout, queues=queues, mark=layout.mark and layout_mark(queues), cuts=cuts)
+
+
+# --- lite topics, which change without a cut ------------------------------------------------------
+
+
+def paused(topic: TopicConfig, settles_ms: int) -> TopicConfig:
+    """Return the topic with a layout that rejects the sends of all routes until it settles.
+
+    Raises:
+        PeerError: 2, another change is in progress.
+    """
+    layout = layout_of(topic)
+    if layout.phase < (Phase.SETTLED if layout.mark == _PAUSED else Phase.PUBLISHED):
+        raise PeerError(
+            ResponseCode.SYSTEM_BUSY,
+            f"another command is changing the queues of topic {topic.topic_name}; retry in 35 s",
+        )
+    return _published(topic, layout.queues, _PAUSED, settles_ms)
+
+
+def resumed(topic: TopicConfig, queues: Mapping[str, int], settles_ms: int) -> TopicConfig:
+    """Return the topic with a layout of these queues; if there are none, of its previous ones."""
+    queues = queues or layout_of(topic).queues
+    return _published(topic, queues, layout_mark(queues) if queues else 0, settles_ms)
+
+
+def _published(
+    topic: TopicConfig, queues: Mapping[str, int], mark: int, settles_ms: int
+) -> TopicConfig:
+    layout = layout_of(topic)
+    if layout.phase < Phase.PUBLISHED:  # a cut must be completed
+        return topic
+    layout = replace(layout, phase=Phase.PUBLISHED, is_strict=False, settles_ms=settles_ms)
+    return replace(topic, stored_layout=replace(layout, queues=dict(queues), mark=mark))
 
 
 # --- ordered consumer groups ----------------------------------------------------------------------

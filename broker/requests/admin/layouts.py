@@ -6,11 +6,14 @@ from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import layouts, topics
 from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.layout import HoldList, LayoutChange, LayoutPlan, Phase, TopicLayout
+from ledgermq.remoting.bodies.lite import UNFINISHED_FOR
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
+
+from .lite_queues import apply_step
 
 
 @serves(RequestCode.PREPARE_LAYOUT, uses=Feature.LAYOUTS)
@@ -51,6 +54,10 @@ async def change(
     """Advance a change at this broker group. Change 0 makes no cut; see `LayoutChange`."""
     wanted = LayoutChange.decode(command.body)
     topic = _topic(broker, wanted.topic)
+    if not wanted.number and wanted.phase in {Phase.FENCED, Phase.PUBLISHED}:
+        ext = {UNFINISHED_FOR: await apply_step(broker, wanted)}
+        layout = layouts.layout_of(_topic(broker, wanted.topic))
+        return response(ResponseCode.SUCCESS, ext=ext, body=layout.encode())
     if not wanted.number and wanted.queues:
         return _respond(await broker.layouts.stored.add_groups(wanted.topic, wanted.queues))
     if not wanted.number:

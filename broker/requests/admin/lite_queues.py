@@ -1,16 +1,22 @@
-"""Refuses a change of a lite topic's queues or broker groups while messages are unfinished.
+"""Changes a lite topic's queues or broker groups, unless messages are unfinished.
 
-Tools change one broker group after the other. Each leader checks all groups, so the first one
-refuses. A deletion needs no check: it moves only the names whose messages it deletes.
+The leader that gets the request pauses the keyed sends at all groups, checks that their messages
+are finished, and resumes the sends with the new layout. So all unfinished messages were placed by
+one layout, also between a tool's requests to the groups. If that leader dies, the pause settles
+like any layout, and the groups follow the route again (`RouteCheck`).
+
+A deletion needs no check: it moves only the names whose messages it deletes.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import layouts
+from ledgermq.remoting.bodies.layout import LayoutChange, Phase, layout_mark
 from ledgermq.remoting.bodies.lite import ANY_GROUP, UNFINISHED_FOR, reorder_problem
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.stats import TopicStatsTable
@@ -19,26 +25,80 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import PERM_WRITE
 
+# A request waits so often, and so long, for another change: programs may create a topic at once.
+_BUSY_RETRIES: Final = 10
+_BUSY_S: Final = 0.1
 
-async def check_queues(
-    broker: RequestContext, topic: TopicConfig, planned: Mapping[str, int]
-) -> None:
-    """Reject new settings with which a name's next messages could overtake unfinished ones.
+
+async def switch_queues(
+    broker: RequestContext, topic: TopicConfig, planned: dict[str, int]
+) -> dict[str, int]:
+    """Make all groups of a lite topic accept only the route that new settings will give it.
 
     Args:
         topic: at a new broker group it may lack the type, which only the other groups know.
         planned: the write queues of all groups that get these settings, if the request has them.
+
+    Returns:
+        The write queues to store with the settings.
+
+    Raises:
+        PeerError: a name's next messages could overtake unfinished ones.
     """
-    name, known = topic.topic_name, broker.metadata.topics.get(topic.topic_name)
-    if not layouts.has_keys(topic) or (known and known.is_restoring):
-        return
+    for _ in range(_BUSY_RETRIES):
+        try:
+            return await _try_switch(broker, topic, planned)
+        except PeerError as e:
+            if e.code != ResponseCode.SYSTEM_BUSY:
+                raise
+        await asyncio.sleep(_BUSY_S)
+    return await _try_switch(broker, topic, planned)
+
+
+async def _try_switch(
+    broker: RequestContext, topic: TopicConfig, planned: dict[str, int]
+) -> dict[str, int]:
+    name, me = topic.topic_name, broker.config.broker_name
+    known = broker.metadata.topics.get(name)
+    others = await _affected_groups(broker, known, topic, planned)
+    if others is None:
+        return planned
+    groups = others | ({me: known} if known else {})
+    # A topic's only group keeps its layout while it is closed.
+    own = _writable(topic) if others else topic.write_queue_nums
+    queues = {other: _writable(one) for other, one in others.items()} | planned | {me: own}
+    stored = map(layouts.layout_of, groups.values())
+    if all((one.phase, one.mark) == (Phase.PUBLISHED, layout_mark(queues)) for one in stored):
+        return queues  # the tool's request to an earlier group has switched them
+    # Check before the pause too, so that most refusals disturb no producer.
+    found = await asyncio.gather(*(_unfinished_at(broker, other, name) for other in others))
+    _refuse_unfinished(name, (known and unfinished_for(broker, known)) or max(found, default=""))
+    if not (topic.is_lite or (known and known.is_lite)):
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"{name} is a lite topic at other broker groups, and its subscribers could not read it"
+            f" at {me}. Add -a +message.type=LITE",
+        )
+    await _pause_and_resume(broker, name, groups, queues)
+    return queues
+
+
+async def _affected_groups(
+    broker: RequestContext,
+    known: TopicConfig | None,
+    topic: TopicConfig,
+    planned: Mapping[str, int],
+) -> dict[str, TopicConfig] | None:
+    """Return a topic's settings at its other groups; None if the change moves no lite name."""
+    if not layouts.has_keys(topic) or (known or topic).is_restoring:
+        return None
     is_resized = known is not None and known.write_queue_nums != topic.write_queue_nums
     is_changed = is_resized or _writable(known) != _writable(topic)
     if not (is_changed or (topic.is_lite and planned)):
-        return
+        return None
     others, failures = await _other_groups(broker, known or topic)
     if not any(one.is_lite for one in (topic, *others.values())):
-        return
+        return None
     is_planned = any(
         count != _writable(others.get(other))
         for other, count in planned.items()
@@ -46,17 +106,56 @@ async def check_queues(
     )
     # Closing or opening a topic's only group moves no name.
     if not (is_resized or is_planned or (is_changed and (others or failures))):
-        return
+        return None
     if failures:
         other = min(failures)
         raise PeerError(
             ResponseCode.INVALID_PARAMETER,
-            f"{other} may have unfinished messages of the lite topic {name}: {failures[other]}."
-            " Change the topic's queues when that broker group responds",
+            f"{other} may have unfinished messages of the lite topic {topic.topic_name}:"
+            f" {failures[other]}. Change the topic's queues when that broker group responds",
         )
-    groups = await asyncio.gather(*(_unfinished_at(broker, other, name) for other in others))
-    if group := (known and unfinished_for(broker, known)) or max(groups, default=""):
-        raise PeerError(ResponseCode.INVALID_PARAMETER, ". ".join(reorder_problem(name, group)))
+    return others
+
+
+async def _pause_and_resume(
+    broker: RequestContext, topic: str, groups: Collection[str], queues: dict[str, int]
+) -> None:
+    """Resume with `queues` if every group pauses with all messages finished; else as before."""
+    pause = LayoutChange(topic=topic, phase=Phase.FENCED)
+    resume = LayoutChange(topic=topic, phase=Phase.PUBLISHED)
+    paused: list[str] = []
+    try:
+        for name in sorted(groups):  # the first group admits only one of concurrent changes
+            unfinished = await _step_at(broker, name, pause)
+            paused.append(name)
+            _refuse_unfinished(topic, unfinished)
+        resume.queues = queues
+    finally:
+        for name in reversed(paused):
+            with suppress(PeerError):  # its pause ends when the layout settles
+                await _step_at(broker, name, resume)
+
+
+async def _step_at(broker: RequestContext, name: str, step: LayoutChange) -> str:
+    if name == broker.config.broker_name:
+        return await apply_step(broker, step)
+    command = request(RequestCode.CHANGE_LAYOUT, body=step.encode())
+    from_java = {ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
+    answer = await broker.layouts.others.ask(name, command, from_java)
+    return answer.field(UNFINISHED_FOR) or ""
+
+
+async def apply_step(broker: RequestContext, step: LayoutChange) -> str:
+    """Pause or resume the keyed sends at this group; a pause returns `unfinished_for`."""
+    if step.phase is Phase.FENCED:
+        return _unfinished_before(broker, step.topic, await broker.layouts.stored.pause(step.topic))
+    await broker.layouts.stored.resume(step.topic, step.queues)
+    return ""
+
+
+def _refuse_unfinished(topic: str, group: str) -> None:
+    if group:
+        raise PeerError(ResponseCode.INVALID_PARAMETER, ". ".join(reorder_problem(topic, group)))
 
 
 def _writable(topic: TopicConfig | None) -> int:
@@ -68,9 +167,16 @@ async def _other_groups(
 ) -> tuple[dict[str, TopicConfig], dict[str, str]]:
     """Return a topic's settings at its other broker groups, and the errors of those that fail."""
     others, names = broker.layouts.others, set(layouts.layout_of(topic).queues)
-    with suppress(PeerError):  # a new topic has no route
+    try:
         route = await others.route(topic.topic_name)
         names.update((one.broker_name for one in route.queue_datas), route.lmq_absent or ())
+    except PeerError as e:
+        if topic.is_lite and others.has_name_servers and e.code != ResponseCode.TOPIC_NOT_EXIST:
+            raise PeerError(
+                ResponseCode.INVALID_PARAMETER,
+                f"other broker groups may have unfinished messages of the lite topic"
+                f" {topic.topic_name}: {e.remark}. Start one, or correct namesrvAddr",
+            ) from e
     found: dict[str, TopicConfig] = {}
     failures: dict[str, str] = {}
 
@@ -99,13 +205,13 @@ async def _unfinished_at(broker: RequestContext, other: str, topic: str) -> str:
 
 def unfinished_for(broker: RequestContext, topic: TopicConfig) -> str:
     """Return the value of `UNFINISHED_FOR`."""
-    name, reader = topic.topic_name, broker.reader
-    ids = range(max(topic.read_queue_nums, topic.write_queue_nums))
-    ends = {
-        i: end
-        for i in ids
-        if (end := reader.max_offset(name, i)) > reader.known_first_offset(name, i)
-    }
+    name, ids = topic.topic_name, range(max(topic.read_queue_nums, topic.write_queue_nums))
+    return _unfinished_before(broker, name, [broker.reader.max_offset(name, i) for i in ids])
+
+
+def _unfinished_before(broker: RequestContext, name: str, queue_ends: Sequence[int]) -> str:
+    first = broker.reader.known_first_offset
+    ends = {i: end for i, end in enumerate(queue_ends) if end > first(name, i)}
     found = ANY_GROUP if ends else ""
     for group, settings in broker.metadata.groups.items() if ends else ():
         if not (settings.consume_message_orderly or settings.attributes):

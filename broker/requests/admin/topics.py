@@ -37,7 +37,7 @@ from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from ledgermq.remoting.names import PERM_INHERIT, PERM_RW
 
-from .lite_queues import check_queues, unfinished_for
+from .lite_queues import switch_queues, unfinished_for
 from .setting_lists import put_several
 
 _FILTER_TYPES = frozenset({"SINGLE_TAG", "MULTI_TAG"})
@@ -108,9 +108,11 @@ async def _put(
     async def put_timed(topic: TopicConfig) -> None:
         await broker.node.change(TimedTopicPut(config=topic))
 
-    await check_queues(broker, settings.topic, queues or {})
+    queues = await switch_queues(broker, settings.topic, queues or {})
     put = put_timed if settings.is_timed else broker.node.put_topic
-    await broker.layouts.stored.put_settings(settings.topic, put, queues or {})
+    await broker.layouts.stored.put_settings(settings.topic, put, queues)
+    if settings.topic.is_lite:  # the tool's next broker group must find this one in the route
+        await broker.registrar.announce(settings.topic.topic_name)
 
 
 def _checked(broker: RequestContext, topic: TopicConfig, changes: str) -> _Settings:

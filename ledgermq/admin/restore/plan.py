@@ -113,7 +113,7 @@ def _newest(parts: Mapping[str, Part]) -> TopicLayout:
 def _write_queues(parts: Mapping[str, Part]) -> dict[str, int]:
     """If a change was open at one group, it counts for all."""
     newest, found = _newest(parts), {n: p.settings.write_queue_nums for n, p in parts.items()}
-    is_changing = Phase.OPEN <= newest.phase < Phase.SETTLED
+    is_changing = newest.number > 0 and Phase.OPEN <= newest.phase < Phase.SETTLED
     return {n: newest.queues.get(n, 0) if is_changing else count for n, count in found.items()}
 
 

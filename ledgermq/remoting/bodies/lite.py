@@ -18,8 +18,8 @@ from .base import Body
 
 # The error text for a client with too many names starts so.
 OVER_QUOTA: Final = "too many subscriptions"
-# Field of the response to 202 for a lite topic: a consumer group with unfinished messages,
-# `ANY_GROUP` if no group reads its messages yet, or "".
+# Field of the responses to 202 and to the pause of a lite topic: a consumer group with unfinished
+# messages, `ANY_GROUP` if no group reads its messages yet, or "".
 UNFINISHED_FOR: Final = "lmqUnfinishedFor"
 ANY_GROUP: Final = "*"
 MAX_LITE_QUOTA: Final = 20_000

@@ -1,0 +1,148 @@
+"""Producers keep running while a tool changes a lite topic's queues, one request per group."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from ledgermq import Admin, Producer
+from ledgermq.broker.layout import store
+from ledgermq.broker.requests.admin import lite_queues
+from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.bodies.layout import LayoutChange, Phase
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from tests.integration.admin.conftest import mqadmin
+from tests.integration.broker.delivery.test_keys import Keys
+from tests.integration.proxy import test_lite as grpc
+from tests.support import free_ports, until
+from tests.support.brokers import Brokers
+from tests.support.requests import send_request, topic_request
+
+from .test_lite_topics import Chat, opened
+from .test_names_converge import EXCLUSIVE, routed, second_group
+
+pytestmark = pytest.mark.thorough
+LITE = "+message.type=LITE"
+
+
+@asynccontextmanager
+async def running(folder: Path, **more) -> AsyncIterator[tuple[Chat, Keys, Producer]]:
+    """Yield two groups whose messages are finished, and a producer that has the route."""
+    async with (
+        opened(folder, EXCLUSIVE) as chat,
+        second_group(chat, "Z", **more) as other,
+        Producer("old", chat.where) as old,
+    ):
+        await queues_of(old)
+        await finish(chat)
+        yield chat, other, old
+
+
+async def queues_of(producer: Producer) -> list[MessageQueue]:
+    return [(await producer.send("T", "x", key=f"session-{n}")).queue for n in range(40)]
+
+
+async def finish(chat: Chat, group: str = "CG") -> None:
+    skipped = await mqadmin("skipAccumulatedMessage", "-n", chat.where, "-t", "T", "-g", group)
+    assert skipped.code == 0, skipped.err
+
+
+async def uses_the_route(producer: Producer, count: int) -> None:
+    """The producer places each name as it does with a fresh route, which has so many queues."""
+    used = await queues_of(producer)
+    await producer._instance._refresh_routes({"T": False})
+    assert used == await queues_of(producer)
+    assert len(set(used)) == count
+
+
+@pytest.mark.parametrize(("queues", "perm", "total"), [(3, 6, 5), (1, 6, 3), (2, 4, 2)])
+async def test_a_change_at_one_group_ends_the_old_route_at_all(tmp_path, queues, perm, total):
+    async with running(tmp_path) as (chat, other, old):
+        await other.ask(topic_request("T", queues, perm))
+        await uses_the_route(old, total)
+        assert "would overtake" in (await chat.ask(topic_request("T", 3), 29)).remark
+        await finish(chat)
+        for group in (chat, other):
+            await group.ask(topic_request("T", 3))
+        await uses_the_route(old, 6)
+
+
+async def test_mqproxy_cannot_use_its_old_route(tmp_path):
+    async with grpc.opened(tmp_path) as endpoint:
+        chat = Chat(endpoint.group)
+        await grpc.send(endpoint, "a1")
+        await finish(chat, "GT")
+        async with second_group(chat, "Z") as other:
+            await chat.ask(topic_request("T", 2, perm=4))
+            await grpc.send(endpoint, "a2 b1 c1")
+            reader = (await other.group.leader()).requests.reader
+            await until(lambda: reader.max_offset("T", 0) + reader.max_offset("T", 1) == 3, 10)
+
+
+async def test_a_new_group_ends_the_old_route_also_after_a_deletion(tmp_path, monkeypatch):
+    monkeypatch.setattr(store, "SETTLE_MS", 500)
+    async with running(tmp_path, has_topic=False) as (chat, other, old):
+        await other.ask(topic_request("T", 2, attributes=LITE))
+        await uses_the_route(old, 4)
+        await other.ask(request(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"}))
+        chat.group.name_servers[0].server.table.delete_topic("T")
+        await (await chat.group.leader()).requests.registrar.announce("T")
+        await routed(chat, old, count=1)
+        await uses_the_route(old, 2)
+        await finish(chat)
+        await other.ask(topic_request("T", 2, attributes=LITE))
+        await uses_the_route(old, 4)
+
+
+async def test_a_send_after_the_first_check_prevents_the_change(tmp_path, monkeypatch):
+    check = lite_queues._unfinished_at
+
+    async def check_then_send(*args) -> str:
+        found = await check(*args)
+        await other.send("a1")
+        return found
+
+    async with running(tmp_path) as (chat, other, old):
+        monkeypatch.setattr(lite_queues, "_unfinished_at", check_then_send)
+        assert "would overtake" in (await chat.ask(topic_request("T", 3), 29)).remark
+        await uses_the_route(old, 4)
+
+
+async def test_concurrent_changes_end_in_the_layout_of_the_route(tmp_path, monkeypatch):
+    monkeypatch.setattr(store, "SETTLE_MS", 1000)
+    async with running(tmp_path) as (chat, other, old), Admin(chat.where) as admin:
+        await asyncio.gather(*(group.ask(topic_request("T", 3)) for group in (chat, other)))
+        await uses_the_route(old, 6)
+        await finish(chat)
+        await asyncio.gather(*(admin.create_topic("T", queues=2) for _ in range(4)))
+        await uses_the_route(old, 4)
+
+
+async def test_an_abandoned_pause_survives_a_restart_and_then_ends(tmp_path, monkeypatch):
+    async with running(tmp_path) as (chat, other, old):
+        send = send_request("T", b"x", 0, layout=old._instance.routes.cached("T").mark)
+        pause = LayoutChange(topic="T", phase=Phase.FENCED)
+        await other.ask(request(RequestCode.CHANGE_LAYOUT, body=pause.encode()))
+        await other.group.stop()
+        await other.group.start()
+        await other.ask(send, 2)
+        await routed(chat, old)
+        monkeypatch.setattr(store, "SETTLE_MS", 0)
+        stored = (await other.group.leader()).requests.layouts.stored
+        await until(lambda: stored.get("T").phase is Phase.SETTLED)
+        await uses_the_route(old, 4)
+
+
+async def test_a_new_group_needs_the_type(tmp_path):
+    async with opened(tmp_path) as chat, second_group(chat, "Z", has_topic=False) as other:
+        assert LITE in (await other.ask(topic_request("T", 2), 29)).remark
+
+
+async def test_only_a_lite_topic_needs_a_name_server(tmp_path):
+    async with Brokers(tmp_path, namesrv_addr=(f"127.0.0.1:{free_ports(1)[0]}",)) as group:
+        refused = await Keys(group).ask(topic_request("T", 2, attributes=LITE), 29)
+        assert "no name server responds" in refused.remark
+        await Keys(group).ask(topic_request("U", 2))
