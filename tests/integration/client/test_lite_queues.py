@@ -19,7 +19,7 @@ from tests.integration.broker.delivery.test_keys import Keys
 from tests.integration.proxy import test_lite as grpc
 from tests.support import free_ports, until
 from tests.support.brokers import Brokers
-from tests.support.requests import send_request, topic_request
+from tests.support.requests import group_request, send_request, topic_request
 
 from .test_lite_topics import Chat, opened
 from .test_names_converge import EXCLUSIVE, routed, second_group
@@ -73,13 +73,17 @@ async def test_a_change_at_one_group_ends_the_old_route_at_all(tmp_path, queues,
 async def test_mqproxy_cannot_use_its_old_route(tmp_path):
     async with grpc.opened(tmp_path) as endpoint:
         chat = Chat(endpoint.group)
-        await grpc.send(endpoint, "a1")
-        await finish(chat, "GT")
         async with second_group(chat, "Z") as other:
-            await chat.ask(topic_request("T", 2, perm=4))
-            await grpc.send(endpoint, "a2 b1 c1")
+            await other.ask(group_request("GT", "+lite.bind.topic=T"))
+            await chat.ask(group_request("CG", "+lite.bind.topic=T"))
+            await grpc.send(endpoint, names := "a b c d e f g h")
+            await finish(chat, "GT")
+            await finish(chat)
             reader = (await other.group.leader()).requests.reader
-            await until(lambda: reader.max_offset("T", 0) + reader.max_offset("T", 1) == 3, 10)
+            before = [reader.max_offset("T", i) for i in range(2)]
+            await other.ask(topic_request("T", 2, perm=4))
+            await grpc.send(endpoint, names)
+            assert [reader.max_offset("T", i) for i in range(2)] == before != [0, 0]
 
 
 async def test_a_new_group_ends_the_old_route_also_after_a_deletion(tmp_path, monkeypatch):
