@@ -84,12 +84,12 @@ class WakeUp:
     async def _notify_all(self) -> None:
         for pause_s in _NOTIFY_PAUSES_S:
             await asyncio.sleep(pause_s)
-            for group, _ in self._clients.known_groups():
+            for group, _ in self._clients.pulling_groups():
                 await self._notify(group)
                 await budget.pause()
 
     async def _watch_all(self) -> None:
-        for name, group in self._clients.known_groups():
+        for name, group in self._clients.pulling_groups():
             for client_id, member in group.members.items():
                 if may_wake(group, member) and self._broker.manager.may_notify(name):
                     self._spawn(self._watch_consumer(name, client_id))

@@ -213,13 +213,14 @@ class ClientTable(Generic[C]):
             found += [(topic, one.sub_string) for topic, one in part.subscriptions.items()]
         return hash(tuple(found))
 
-    def known_groups(self) -> Iterator[tuple[str, ConsumerGroup[str]]]:
-        """Yield each consumer group with its connected and inherited members, by client id.
+    def pulling_groups(self) -> Iterator[tuple[str, ConsumerGroup[str]]]:
+        """Yield each group in which a member pulls, with all its members by client id.
 
         The table may change between two groups.
         """
         for name in {**self._consumers, **self.inherited}:
-            if parts := self._parts(name):
+            if any(self.pulling_members(name)):
+                parts = self._parts(name)
                 topics = {topic for part in parts for topic in part.subscriptions}
                 known = ConsumerGroup(
                     members={m.client_id: m for part in parts for m in part.clients().values()},
@@ -412,7 +413,8 @@ class ClientTable(Generic[C]):
     def export(self, now_ms: int) -> Iterator[KnownGroup]:
         """Yield the consumers for another node's `inherit`.
 
-        ledgermq's own clients are left out: they send a heartbeat to a new leader at once.
+        ledgermq's own clients are left out: they send a heartbeat to a new leader at once. So are
+        groups that only pop, because pops need no registration.
         """
         groups = (
             KnownGroup(
@@ -433,7 +435,7 @@ class ClientTable(Generic[C]):
                     if m.language != OWN_LANGUAGE
                 ],
             )
-            for name, group in self.known_groups()
+            for name, group in self.pulling_groups()
         )
         return (group for group in groups if group.members)
 

@@ -60,11 +60,19 @@ def test_only_push_consumers_in_java_and_go_are_woken(language, kind, expected):
     assert may_wake(ConsumerGroup(**kind), Member("c", "", language, 0, 0)) == expected
 
 
-def join(table, client_id, now_ms, language="GO", version=1):
+def join(table, client_id, now_ms, language="GO", version=1, **more):
     topics = [SubscriptionData(topic="T", sub_version=version)]
-    groups = [ConsumerData(group_name="CG", subscription_data_set=topics)]
+    groups = [ConsumerData(group_name="CG", subscription_data_set=topics, **more)]
     data = HeartbeatData(client_id=client_id, consumer_data_set=groups)
     table.heartbeat(client_id, data, address="", language=language, version=0, now_ms=now_ms)
+
+
+def test_a_group_that_only_pops_is_not_copied():
+    leader = ClientTable()
+    join(leader, "a", 0, consume_type="CONSUME_POP")
+    assert not list(leader.export(0))
+    join(leader, "b", 0)
+    assert [[m.pops for m in group.members] for group in leader.export(0)] == [[True, False]]
 
 
 def test_inherited_consumers_last_until_their_heartbeat_or_its_absence():
