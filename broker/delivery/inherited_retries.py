@@ -8,6 +8,7 @@ One append has the copies, and then the pop note that moves the group's offset p
 """
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
@@ -43,6 +44,9 @@ from .retries import own_copies, retry_owners
 log = logging.getLogger(__name__)
 
 _ROUND_S: Final = 0.5
+# While a group's retry topic is watched, its pops cause a check only once in so many rounds. That
+# check notices an offset reset.
+_ROUTINE_ROUNDS: Final = 20
 # Maximum number of messages in one append.
 _MAX_MOVED: Final = 128
 _topic_of = itemgetter(0)
@@ -106,9 +110,11 @@ class InheritedRetries(LeaderTask):
     @override
     async def _run(self) -> None:
         has_moved = False
-        while True:
+        for number in itertools.count():
             await asyncio.sleep(0 if has_moved else _ROUND_S)
-            due, self._due, has_moved = [*{**self._due, **self.popping}], {}, False
+            is_routine = number % _ROUTINE_ROUNDS == 0
+            self.check(g for g in self.popping if is_routine or self._is_unwatched(g))
+            due, self._due, has_moved = self._due, {}, False
             for group in due:
                 await budget.pause()
                 try:
@@ -116,6 +122,10 @@ class InheritedRetries(LeaderTask):
                 except LedgerMQError as e:
                     self.check([group])
                     self._once.warning("the retries of %s cannot be moved yet: %s", group, e)
+
+    def _is_unwatched(self, group: str) -> bool:
+        retry = topics.retry_topic(group)
+        return retry in self._metadata.topics and group not in self._watched.get(retry, ())
 
     async def _visit(self, group: str, popped_topic: str) -> bool:
         """Move some retries of each queue that no member reads; return whether there were any."""

@@ -104,6 +104,20 @@ async def test_pops_inherit_the_retries_of_their_own_topic(tmp_path) -> None:
         assert [letter.body for letter in await pull_all(keys.group, "%DLQ%CG")] == [b"b1"]
 
 
+async def test_pops_cause_no_check_until_a_retry_arrives(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(inherited_retries, "_ROUTINE_ROUNDS", 1 << 30)
+    async with started(tmp_path, "") as keys:
+        retries = (await keys.group.leader()).requests.inherited_retries
+        await add_retry(keys, RETRY, "a1")
+        await keys.pop("a1")
+        await until(lambda: not retries._due, what="the last check")
+        await keys.pop("")
+        await asyncio.sleep(5 * inherited_retries._ROUND_S)
+        assert retries.popping == {"CG": "T"}
+        await add_retry(keys, RETRY, "b1")
+        await keys.pop("b1")
+
+
 @pytest.mark.parametrize("topic", [None, "+message.type=PRIORITY"])
 async def test_pulls_inherit_an_open_lease(tmp_path, topic) -> None:
     async with started(tmp_path, "", topic) as keys:
