@@ -20,6 +20,9 @@ from ledgermq.base.heap import return_free_memory
 # Python's own trigger counts allocations minus deallocations. While held requests replace each
 # other it never fires, and then one collection visits all of them.
 _YOUNG_S: Final = 0.05
+# That trigger remains for bursts. At its default it fires between two rounds of a busy server,
+# which then visits the same objects twice.
+_YOUNG_OBJECTS: Final = 5000
 _ROUNDS_PER_CHECK: Final = 200
 # A process that uses less than this share of a core makes few objects, and skips rounds.
 _IDLE_SHARE, _IDLE_ROUNDS = 0.02, 10
@@ -63,7 +66,7 @@ class Collector:
         # The objects of the start live until the end.
         gc.collect()
         gc.freeze()
-        gc.set_threshold(*gc.get_threshold()[:2], _NEVER)
+        gc.set_threshold(_YOUNG_OBJECTS, gc.get_threshold()[1], _NEVER)
         self._sizes = HeapSizes(sys.getallocatedblocks())
         self._has_generations = not sysconfig.get_config_var("Py_GIL_DISABLED")
         self._run(1, 1, 0)
