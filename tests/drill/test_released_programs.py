@@ -36,6 +36,7 @@ PRINTS = {
     "accounts.py": r"(?s)Ann open.*Ann pay in.*Ann pay out",
     "as_json.py": r"^3$",
     "ask.py": r"^ANYBODY THERE\?$",
+    "bulk.py": r"order 100$",
     "check.py": r"^20 of 20 keys in order$",
     "decide.py": r"^too early after 1 failures$",
     "errors.py": r"no blanks in names",
@@ -58,7 +59,7 @@ PRINTS = {
     "worker.py": r"order 100$",
 }
 # A program that runs until it is stopped -> the number of lines that it prints.
-ENDLESS = {"accounts.py": 9, "worker.py": 100}
+ENDLESS = {"accounts.py": 9, "bulk.py": 100, "worker.py": 100}
 # Examples that share a cluster, in their order: the command line -> a pattern for its output.
 SCRIPTS = {
     "quickstart_producer.py": r"\A(SendResult \[sendStatus=SEND_OK.*\n){1000}\Z",
