@@ -99,7 +99,7 @@ class QueueModes(LeaderTask):
             return True
         if not self._has_pullers(queue):
             return False
-        return self._is_draining(queue) or self.awaits_locks(queue.group)
+        return self._is_draining(queue) or self._awaits_locks(queue.group)
 
     def ordered_by_key(self, group: str) -> None:
         """Let the members of a group that has just got this order finish what they have pulled."""
@@ -152,9 +152,9 @@ class QueueModes(LeaderTask):
             return ""
         return self._locks.ordered_holder(group, key, mono_ms(), self._clients.consumer_ids(group))
 
-    def awaits_locks(self, group: str, wait_ms: int = RELOCK_MS) -> bool:
+    def _awaits_locks(self, group: str) -> bool:
         """Whether a member may still rely on a lock of the previous leader."""
-        return mono_ms() - self._leads_ms < wait_ms and any(
+        return mono_ms() - self._leads_ms < RELOCK_MS and any(
             member.joined_ms < self._leads_ms for member in self._clients.pulling_members(group)
         )
 
@@ -171,7 +171,7 @@ class QueueModes(LeaderTask):
             holder = self._holder(queue)
             if holder and (member is None or member.client_id == holder):
                 return True
-            if not self._node.ready or self.awaits_locks(group) or queue in self._reserved_ms:
+            if not self._node.ready or self._awaits_locks(group) or queue in self._reserved_ms:
                 return False
         # Java's push consumers pull the retry topic even if they pop their topics.
         if not may_reject or topics.is_retry(queue.topic):

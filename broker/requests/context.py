@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from ledgermq.base.budget import sweep
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.inherited_retries import InheritedRetries
@@ -172,6 +173,7 @@ class RequestContext(BrokerService):
         self.inherited_retries.lead(ready)
         if ready:
             self.recent.take_over(self.engine.unanswered_records())
+            self.locks.take_over(self.metadata.groups, mono_ms())
         else:
             self.appender.waiting.step_down()
             self.waiting_pops.wake_all()

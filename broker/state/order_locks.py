@@ -13,6 +13,8 @@ GONE_MS: Final = 5000
 # Java and Go consumers find a new leader within 30 s, and renew their locks every 20 s. A leader
 # knows all locks after this time.
 RELOCK_MS: Final = 55_000
+# ledgermq's ordered consumers renew their locks every second. A new leader gives them so long.
+RECLAIM_MS: Final = 5000
 # With more locks than this, expired ones are removed before a new one is granted.
 SWEEP_AT: Final = 100_000
 
@@ -32,6 +34,19 @@ class OrderLocks:
 
     def __init__(self) -> None:
         self._locks: dict[tuple[str, MessageQueue], _Lock] = {}
+        self._leads_ms = 0
+        self._earlier_groups: frozenset[str] = frozenset()
+
+    def take_over(self, groups: Iterable[str], now_ms: int) -> None:
+        """Start to lead; these consumer groups exist, so an earlier leader may have their locks."""
+        self._earlier_groups, self._leads_ms = frozenset(groups), now_ms
+
+    def awaits_holders(self, group: str, now_ms: int) -> bool:
+        """Whether a consumer group's members still have time to renew an earlier leader's locks.
+
+        The list of members cannot shorten this: a holder may not have connected to this node yet.
+        """
+        return now_ms - self._leads_ms < RECLAIM_MS and group in self._earlier_groups
 
     def lock(
         self,

@@ -71,7 +71,7 @@ _MEMBERS_TIMEOUT_MS = 3000
 _COMMIT_TIMEOUT_MS = 1500
 # Brokers release a lock on a queue after this time.
 LOCK_LIFE_S = 60.0
-# The interval of renewals while another member waits for a lock, which a new leader does not know.
+# An ordered member renews its locks this often, because a new leader waits only 5 s for them.
 _RELOCK_S = 1.0
 # A member commits and unlocks in this time after the last message of a queue.
 _HAND_OVER_GRACE_S = 5.0
@@ -268,9 +268,12 @@ class Member(Inbox[Received]):
         return queue in self._leaving
 
     def _is_in_progress(self, queue: ProcessQueue) -> bool:
-        """Return whether a message of the queue is being processed or sent back."""
+        """Return whether a message of the queue is being processed or sent back.
+
+        A message from before an offset reset counts too, although it has another `ProcessQueue`.
+        """
         entries = self.in_progress.copy().values()
-        return queue.sending > 0 or any(r.process_queue is queue for r, _ in entries)
+        return queue.sending > 0 or any(r.assignment.process_queue is queue for r, _ in entries)
 
     # --- rebalance ----------------------------------------------------------------------------
 
@@ -289,11 +292,18 @@ class Member(Inbox[Received]):
         while True:
             self._rebalance_due.clear()
             complete = await self._rebalance()
-            try:
-                async with asyncio.timeout(REBALANCE_S if complete else _REBALANCE_RETRY_S):
-                    await self._rebalance_due.wait()
-            except TimeoutError:
-                pass
+            await wait_up_to(REBALANCE_S if complete else _REBALANCE_RETRY_S, self._keep_share())
+
+    async def _keep_share(self) -> None:
+        """Renew the ordered locks until a rebalance is due or a lock is lost."""
+        if self._locks is None or not self.ready.is_ordered:
+            await self._rebalance_due.wait()
+            return
+        mine = set(self.assignments)
+        while True:
+            await wait_up_to(_RELOCK_S, self._rebalance_due.wait())
+            if self._rebalance_due.is_set() or await self._locks.lock(mine) != mine:
+                return
 
     async def _rebalance(self) -> bool:
         """Update the assigned queues; return False if a share could not be computed."""

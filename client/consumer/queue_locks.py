@@ -46,8 +46,6 @@ class QueueLocks:
         self.held: set[MessageQueue] = set()
         # Queues whose last lock or unlock has no response; the broker may have them locked.
         self._unanswered: set[MessageQueue] = set()
-        # Queues whose last ordered lock was refused.
-        self._refused: set[MessageQueue] = set()
         # By topic: the owners of all queues at the last call of `take`, and since when this member
         # waits for a lock.
         self._owners: dict[str, dict[MessageQueue, str]] = {}
@@ -115,8 +113,6 @@ class QueueLocks:
                 self.held.difference_update(part)
                 if code == RequestCode.LOCK_BATCH_MQ:
                     self.held |= locked
-                    if self._patience_s is None:
-                        self._refused = self._refused.union(part) - locked
 
     async def _ask(self, code: RequestCode, queues: list[MessageQueue]) -> set[MessageQueue] | None:
         """Return the queues that the broker has locked; None if it has not answered."""
@@ -129,8 +125,9 @@ class QueueLocks:
             client_id=self._instance.client_id,
             mq_set=_keys(queues),
             unordered=None if self._patience_s is None else True,
-            lmq_refused=_keys(self._refused.intersection(queues)) or None,
         )
+        if code == RequestCode.LOCK_BATCH_MQ and not body.unordered:
+            body.lmq_new = _keys(q for q in queues if q not in self.held) or None
         command = request(code, body=body.encode())
         try:
             reply = await self._instance.call("lock of queues", address, command, _TIMEOUT_MS)

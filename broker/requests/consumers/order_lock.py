@@ -1,8 +1,9 @@
 """Locks on queues for orderly consumption. One client at a time holds a queue of a group.
 
 The locks are only in the leader's memory, as upstream keeps them: after a change of leader the
-consumers lock again within 20 s. Source: RebalanceLockManager of RocketMQ. Divergence: the lock of
-a client that has left the group ends after 5 s instead of 60 s.
+consumers lock again within 20 s. Source: RebalanceLockManager of RocketMQ. Divergences: the lock of
+a client that has left the group ends after 5 s instead of 60 s. And ledgermq's ordered consumers
+name the queues that they do not hold yet, so that a new leader can let the holders lock first.
 """
 
 from ledgermq.base.clock import mono_ms
@@ -10,7 +11,6 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
-from ledgermq.broker.state.order_locks import GONE_MS
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -68,9 +68,9 @@ def _lock(broker: RequestContext, body: LockBatchBody) -> list[MessageQueue]:
     counts = {name: _queue_count(broker, name) for name in {q.topic for q in body.mq_set}}
     queues = [queue for queue in body.mq_set if 0 <= queue.queue_id < counts[queue.topic]]
     group, ordered, prepare = body.consumer_group, not body.unordered, broker.modes.prepare_lock
-    if body.lmq_refused and broker.modes.awaits_locks(group, GONE_MS):
-        refused = set(body.lmq_refused)  # their holders at the previous leader come first
-        queues = [queue for queue in queues if queue not in refused]
+    if body.lmq_new and broker.locks.awaits_holders(group, mono_ms()):
+        new = set(body.lmq_new)
+        queues = [queue for queue in queues if queue not in new]
     queues = [q for q in queues if prepare(GroupQueue(group, q.topic, q.queue_id), ordered=ordered)]
     members = set(broker.clients.consumer_ids(group))
     return broker.locks.lock(group, body.client_id, queues, mono_ms(), members, ordered=ordered)

@@ -30,7 +30,7 @@ class LockBatchBody(Body):
 
     Attributes:
         unordered: ledgermq's consumer locks only for a clean hand-over.
-        lmq_refused: the queues that its previous request has not got.
+        lmq_new: the queues of `mq_set` that ledgermq's ordered consumer does not hold yet.
     """
 
     consumer_group: str = ""
@@ -38,7 +38,7 @@ class LockBatchBody(Body):
     only_this_broker: bool = False
     mq_set: list[MessageQueue] = []
     unordered: bool | None = None
-    lmq_refused: list[MessageQueue] | None = None
+    lmq_new: list[MessageQueue] | None = None
 
 
 class LockOkBody(Body):

@@ -153,6 +153,48 @@ async def test_a_queue_moves_to_another_member_after_its_last_message(cluster, m
     assert not cluster.broker.locks
 
 
+async def test_a_handler_from_before_an_offset_reset_keeps_its_queue(cluster, monkeypatch):
+    monkeypatch.setattr(member, "REBALANCE_S", 0.02)
+    monkeypatch.setattr(member, "_REBALANCE_RETRY_S", 0.02)
+    for queue_id in range(2):
+        cluster.put("T", queue_id, b"x")
+    seen, go_on = [], asyncio.Event()
+
+    async def slow(message):
+        seen.append(message)
+        await go_on.wait()
+
+    def holders():
+        return [client for queue, client in cluster.broker.locks.items() if queue.topic == "T"]
+
+    async with consumer(cluster, ordered=True, drain_timeout=0.01) as one:
+        running = asyncio.create_task(one.run(slow))
+        await until(lambda: len(seen) == 2)
+        for assignment in one._member.assignments.values():
+            assignment.reset(0)
+        async with consumer(cluster, ordered=True):
+            await until(lambda: sum(q.topic == "T" for q in one._member.assignments) == 1)
+            before = cluster.broker.count(RequestCode.LOCK_BATCH_MQ)
+            await until(lambda: cluster.broker.count(RequestCode.LOCK_BATCH_MQ) > before + 10)
+            assert holders() == [one._member.instance.client_id] * 2
+            go_on.set()
+            await until(lambda: len(set(holders())) == 2)
+    await running
+
+
+async def test_a_member_restores_forgotten_locks_and_drops_a_lost_queue(cluster, monkeypatch):
+    monkeypatch.setattr(member, "REBALANCE_S", 600)
+    monkeypatch.setattr(member, "_REBALANCE_RETRY_S", 600)
+    monkeypatch.setattr(member, "_RELOCK_S", 0.02)
+    async with consumer(cluster, ordered=True) as c:
+        for _ in range(3):  # more often than the start causes a rebalance
+            cluster.broker.locks.clear()
+            await until(lambda: sum(q.topic == "T" for q in cluster.broker.locks) == 2)
+        lost = next(q for q in cluster.broker.locks if q.topic == "T")
+        cluster.broker.locks[lost] = "another member"
+        await until(lambda: sum(q.topic == "T" for q in c._member.assignments) == 1)
+
+
 async def test_a_hung_handler_times_out_when_its_queue_must_move(cluster, monkeypatch):
     monkeypatch.setattr(handler_watch, "HOLD_UP_S", 0.05)
     monkeypatch.setattr(handler_watch, "_TICK_S", 0.01)

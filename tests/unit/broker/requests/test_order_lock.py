@@ -4,7 +4,7 @@ import pytest
 
 from ledgermq.broker.requests.consumers import order_lock
 from ledgermq.broker.state import order_locks
-from ledgermq.broker.state.order_locks import GONE_MS, LOCK_LIVE_MS, OrderLocks
+from ledgermq.broker.state.order_locks import GONE_MS, LOCK_LIVE_MS, RECLAIM_MS, OrderLocks
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
@@ -95,6 +95,22 @@ async def test_lock_and_unlock(bench: Bench) -> None:
     assert await locked(bench, body("b", queue(0), queue(1))) == [queue(1)]
     assert (await bench.call(42, body=body("a", queue(0)))).code == 0
     assert await locked(bench, body("b", queue(0))) == [queue(0)]
+
+
+@pytest.mark.parametrize(
+    ("group", "led_ms", "granted"),
+    [("g", RECLAIM_MS - 1, [0]), ("g", RECLAIM_MS, [0, 1]), ("new", 0, [0, 1])],
+)
+async def test_a_new_leader_lets_holders_lock_first(monkeypatch, group, led_ms, granted) -> None:
+    bench, locks = Bench(), OrderLocks()
+    bench.serve(order_lock, locks=locks)
+    bench.node.write(TopicPut(topic("T", 2)))
+    locks.take_over(["g"], 1000)
+    monkeypatch.setattr(order_lock, "mono_ms", lambda: 1000 + led_ms)
+    request = LockBatchBody(
+        consumer_group=group, client_id="a", mq_set=[queue(0), queue(1)], lmq_new=[queue(1)]
+    )
+    assert [q.queue_id for q in await locked(bench, request.encode())] == granted
 
 
 async def test_unknown_queues_are_not_locked(bench: Bench) -> None:
