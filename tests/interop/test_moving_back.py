@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.remoting.message import decode_records
-from ledgermq.sync import SimpleConsumer, TransactionProducer
+from ledgermq.sync import Admin, SimpleConsumer, TransactionProducer
 from tests.interop.conftest import java_client
 from tests.interop.java_peer import RELAXED, JavaLauncher
 from tests.interop.test_moving import bodies, run
@@ -78,6 +78,8 @@ def test_a_log_goes_to_java_and_back(jdk: None, tmp_path: Path, version: str) ->
         session.begin(f"consume,topic={TOPIC},group=stock,count=0,file={read}")
         send(ours)
         wait_until(lambda: len(bodies(read)) >= 40, 60, "some messages at the consumer")
+        with Admin(ours.name_server) as admin:  # Java's shutdown does not wait for its listeners
+            wait_until(lambda: not any(q.lag for q in admin.lag("stock", TOPIC)), 30, "the commits")
         session.end("consume")
         with SimpleConsumer("mail", TOPIC, ours.name_server, start="earliest") as consumer:
             popped = {m.body.decode() for m in consumer.receive(invisible=DELAY_S)}
