@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Collection, Coroutine
 from typing import Any, TypeVar
 
+from ledgermq.base.errors import ConnectError
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
 from ledgermq.remoting.acl.credentials import Credentials
@@ -123,13 +124,19 @@ class Transport:
         for each in (connection, *others):
             self._client.give_up(address, each, reason)
 
+    def _client_for(self, address: str) -> SharedConnections:
+        """Fail a call that outlives `close`, because nothing would close its new connection."""
+        if self._closed:
+            raise ConnectError(address, f"{self.name} is closed")
+        return self._client
+
     async def connect(self, address: str, timeout_ms: int) -> Connection:
         """Return the connection to `address`; open it if necessary.
 
         Raises:
             ConnectError: refused, unreachable, or not open in time.
         """
-        return await self._client.connect(address, min(timeout_ms, CONNECT_TIMEOUT_MS))
+        return await self._client_for(address).connect(address, min(timeout_ms, CONNECT_TIMEOUT_MS))
 
     async def request(
         self,
@@ -146,7 +153,7 @@ class Transport:
             ConnectError: the request was not sent.
             ConnectionLostError, RequestTimeoutError: the server may have executed it.
         """
-        return await self._client.request(address, command, timeout_ms, on_late)
+        return await self._client_for(address).request(address, command, timeout_ms, on_late)
 
     async def oneway(self, address: str, command: RemotingCommand) -> None:
         """Send a request that gets no reply.
@@ -154,7 +161,7 @@ class Transport:
         Raises:
             ConnectError: the request was not sent.
         """
-        await self._client.oneway(address, command)
+        await self._client_for(address).oneway(address, command)
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T] | T:
         """Return the work to await; in a thread without an event loop do it and return its result.

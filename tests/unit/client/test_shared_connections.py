@@ -52,6 +52,13 @@ async def test_number_of_connections(cluster, clients, connections):
     await until(lambda: not cluster.broker.connections)
 
 
+async def test_a_call_that_outlives_its_client_opens_no_connection(cluster):
+    async with Producer("pg", cluster.nameserver) as producer:
+        late = producer._instance.request(cluster.nameserver, request(RequestCode.HEART_BEAT), 1000)
+    with pytest.raises(ConnectError, match="is closed"):
+        await late
+
+
 async def test_a_client_closes_and_the_others_go_on(cluster):
     async with Producer("pg", cluster.nameserver) as producer:
         await producer.send("T", b"x")
