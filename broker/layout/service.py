@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import islice
+from weakref import WeakValueDictionary
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.config.fields import BrokerConfig
@@ -51,6 +52,7 @@ class Layouts:
         self._config = config
         self._clients = clients
         self._locks = locks
+        self._switch_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         # The consumer groups and topics that are being recorded as unordered.
         self._changing: set[tuple[str, str]] = set()
         # When this follower last forwarded an ordered lock of a consumer group on a topic.
@@ -113,6 +115,10 @@ class Layouts:
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.routes.close()
         await self.others.close()
+
+    def switch_lock(self, topic: str) -> asyncio.Lock:
+        """Return the lock under which a lite topic's new settings are checked and stored."""
+        return self._switch_locks.setdefault(topic, asyncio.Lock())
 
     def knows_all_locks(self) -> bool:
         """Whether this node has led for so long that all ordered consumers have locked here."""

@@ -123,9 +123,9 @@ class LayoutStore:
         """Add broker groups to a topic's layout without a cut; see `layouts.with_groups`."""
         return await self.edit_topic(topic, partial(_with_groups, queues=queues))
 
-    async def pause(self, topic: str) -> list[int]:
+    async def pause(self, topic: str, seen: Mapping[str, int]) -> list[int]:
         """Reject a lite topic's keyed sends for up to `SETTLE_MS`; return its queue ends."""
-        await self.edit_topic(topic, lambda t: layouts.paused(t, wall_ms() + SETTLE_MS))
+        await self.edit_topic(topic, lambda t: layouts.paused(t, seen, wall_ms() + SETTLE_MS))
         known = self._node.metadata.topics.get(topic)
         return self._ends(known) if known else []
 

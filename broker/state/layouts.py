@@ -230,18 +230,24 @@ def without_broker(layout: TopicLayout, name: str) -> TopicLayout:
 # --- lite topics, which change without a cut ------------------------------------------------------
 
 
-def paused(topic: TopicConfig, settles_ms: int) -> TopicConfig:
+def being_changed(topic: str) -> PeerError:
+    """Return the error for the later one of concurrent changes."""
+    return PeerError(
+        ResponseCode.SYSTEM_BUSY,
+        f"another command is changing the queues of topic {topic}; retry in 35 s",
+    )
+
+
+def paused(topic: TopicConfig, seen: Mapping[str, int], settles_ms: int) -> TopicConfig:
     """Return the topic with a layout that rejects the sends of all routes until it settles.
 
     Raises:
-        PeerError: 2, another change is in progress.
+        PeerError: 2, another change is in progress, or has replaced the queues that were `seen`.
     """
     layout = layout_of(topic)
-    if layout.phase < (Phase.SETTLED if layout.mark == _PAUSED else Phase.PUBLISHED):
-        raise PeerError(
-            ResponseCode.SYSTEM_BUSY,
-            f"another command is changing the queues of topic {topic.topic_name}; retry in 35 s",
-        )
+    is_changing = layout.phase < (Phase.SETTLED if layout.mark == _PAUSED else Phase.PUBLISHED)
+    if is_changing or layout.queues != seen:
+        raise being_changed(topic.topic_name)
     return _published(topic, layout.queues, _PAUSED, settles_ms)
 
 

@@ -9,8 +9,8 @@ A deletion needs no check: it moves only the names whose messages it deletes.
 """
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from typing import Final
 
 from ledgermq.base.errors import PeerError
@@ -18,7 +18,7 @@ from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import layouts
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase, layout_mark
 from ledgermq.remoting.bodies.lite import ANY_GROUP, UNFINISHED_FOR, reorder_problem
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
 from ledgermq.remoting.bodies.stats import TopicStatsTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
@@ -28,31 +28,37 @@ from ledgermq.remoting.names import PERM_WRITE
 # A request waits so often, and so long, for another change: programs may create a topic at once.
 _BUSY_RETRIES: Final = 10
 _BUSY_S: Final = 0.1
+# Enough for most failovers, and less than the timeout of the tools.
+_RESUME_S: Final = 2.0
 
 
 async def switch_queues(
-    broker: RequestContext, topic: TopicConfig, planned: dict[str, int]
-) -> dict[str, int]:
+    broker: RequestContext,
+    topic: TopicConfig,
+    planned: dict[str, int],
+    store: Callable[[dict[str, int]], Awaitable[None]],
+) -> None:
     """Make all groups of a lite topic accept only the route that new settings will give it.
 
     Args:
         topic: at a new broker group it may lack the type, which only the other groups know.
         planned: the write queues of all groups that get these settings, if the request has them.
-
-    Returns:
-        The write queues to store with the settings.
+        store: stores the settings afterwards, with the write queues of all groups.
 
     Raises:
         PeerError: a name's next messages could overtake unfinished ones.
     """
-    for _ in range(_BUSY_RETRIES):
-        try:
-            return await _try_switch(broker, topic, planned)
-        except PeerError as e:
-            if e.code != ResponseCode.SYSTEM_BUSY:
-                raise
+    for retries_left in range(_BUSY_RETRIES, -1, -1):
+        async with broker.layouts.switch_lock(topic.topic_name) if topic.is_lite else nullcontext():
+            try:
+                queues = await _try_switch(broker, topic, planned)
+            except PeerError as e:
+                if e.code != ResponseCode.SYSTEM_BUSY or not retries_left:
+                    raise
+            else:
+                await store(queues)
+                return
         await asyncio.sleep(_BUSY_S)
-    return await _try_switch(broker, topic, planned)
 
 
 async def _try_switch(
@@ -64,12 +70,16 @@ async def _try_switch(
     if others is None:
         return planned
     groups = others | ({me: known} if known else {})
-    # A topic's only group keeps its layout while it is closed.
-    own = _writable(topic) if others else topic.write_queue_nums
-    queues = {other: _writable(one) for other, one in others.items()} | planned | {me: own}
-    stored = map(layouts.layout_of, groups.values())
+    retired = {group for group in (me, *others) if await _is_retired(broker, group)}
+    queues = _write_queues(others | {me: topic}, retired)
+    queues |= {other: count for other, count in planned.items() if other != me}
+    stored = [layouts.layout_of(one) for one in groups.values()]
     if all((one.phase, one.mark) == (Phase.PUBLISHED, layout_mark(queues)) for one in stored):
         return queues  # the tool's request to an earlier group has switched them
+    # Any other mark is that of a change whose settings have not reached all groups yet.
+    marks = {0, layout_mark(queues), layout_mark(_write_queues(groups, retired))}
+    if any(one.phase is Phase.PUBLISHED and one.mark not in marks for one in stored):
+        raise layouts.being_changed(name)
     # Check before the pause too, so that most refusals disturb no producer.
     found = await asyncio.gather(*(_unfinished_at(broker, other, name) for other in others))
     _refuse_unfinished(name, (known and unfinished_for(broker, known)) or max(found, default=""))
@@ -81,6 +91,25 @@ async def _try_switch(
         )
     await _pause_and_resume(broker, name, groups, queues)
     return queues
+
+
+def _write_queues(groups: Mapping[str, TopicConfig], retired: set[str]) -> dict[str, int]:
+    """Return the layout of these settings. A topic's only group keeps it while it is closed."""
+    return {
+        name: _writable(topic) if len(groups) > 1 else topic.write_queue_nums
+        for name, topic in groups.items()
+        if name not in retired
+    }
+
+
+async def _is_retired(broker: RequestContext, name: str) -> bool:
+    """Whether a group is retired: it gets new topics, but registers them without write access."""
+    mark = retired_topic(name)
+    if name == broker.config.broker_name:
+        return mark in broker.metadata.topics
+    command = request(RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=mark).to_ext())
+    answer = await broker.layouts.others.ask(name, command, {ResponseCode.TOPIC_NOT_EXIST})
+    return answer.code == ResponseCode.SUCCESS
 
 
 async def _affected_groups(
@@ -118,22 +147,42 @@ async def _affected_groups(
 
 
 async def _pause_and_resume(
-    broker: RequestContext, topic: str, groups: Collection[str], queues: dict[str, int]
+    broker: RequestContext, topic: str, groups: Mapping[str, TopicConfig], queues: dict[str, int]
 ) -> None:
     """Resume with `queues` if every group pauses with all messages finished; else as before."""
-    pause = LayoutChange(topic=topic, phase=Phase.FENCED)
     resume = LayoutChange(topic=topic, phase=Phase.PUBLISHED)
-    paused: list[str] = []
+
+    async def pause(name: str) -> str:
+        seen = layouts.layout_of(groups[name]).queues
+        step = LayoutChange(topic=topic, phase=Phase.FENCED, queues=seen)
+        return await _step_at(broker, name, step)
+
+    # The first group admits only one of concurrent changes. So it gets one resume, and only after
+    # a confirmed pause: any other could end the pause of the next change.
+    first, *rest = sorted(groups)
+    unfinished = await pause(first)
+    asked: list[str] = []
     try:
-        for name in sorted(groups):  # the first group admits only one of concurrent changes
-            unfinished = await _step_at(broker, name, pause)
-            paused.append(name)
-            _refuse_unfinished(topic, unfinished)
+        _refuse_unfinished(topic, unfinished)
+        for name in rest:
+            asked.append(name)  # a pause that fails may be stored
+            _refuse_unfinished(topic, await pause(name))
         resume.queues = queues
     finally:
-        for name in reversed(paused):
-            with suppress(PeerError):  # its pause ends when the layout settles
-                await _step_at(broker, name, resume)
+        await asyncio.gather(*(_repeat_step(broker, name, resume) for name in asked))
+        with suppress(PeerError):  # its pause ends when the layout settles
+            await _step_at(broker, first, resume)
+
+
+async def _repeat_step(broker: RequestContext, name: str, step: LayoutChange) -> None:
+    """Try a step until it succeeds, for up to `_RESUME_S`."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_RESUME_S):
+            while True:
+                with suppress(PeerError):
+                    await _step_at(broker, name, step)
+                    return
+                await asyncio.sleep(_BUSY_S)
 
 
 async def _step_at(broker: RequestContext, name: str, step: LayoutChange) -> str:
@@ -148,7 +197,8 @@ async def _step_at(broker: RequestContext, name: str, step: LayoutChange) -> str
 async def apply_step(broker: RequestContext, step: LayoutChange) -> str:
     """Pause or resume the keyed sends at this group; a pause returns `unfinished_for`."""
     if step.phase is Phase.FENCED:
-        return _unfinished_before(broker, step.topic, await broker.layouts.stored.pause(step.topic))
+        ends = await broker.layouts.stored.pause(step.topic, step.queues)
+        return _unfinished_before(broker, step.topic, ends)
     await broker.layouts.stored.resume(step.topic, step.queues)
     return ""
 

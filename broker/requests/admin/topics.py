@@ -108,9 +108,9 @@ async def _put(
     async def put_timed(topic: TopicConfig) -> None:
         await broker.node.change(TimedTopicPut(config=topic))
 
-    queues = await switch_queues(broker, settings.topic, queues or {})
     put = put_timed if settings.is_timed else broker.node.put_topic
-    await broker.layouts.stored.put_settings(settings.topic, put, queues)
+    store = partial(broker.layouts.stored.put_settings, settings.topic, put)
+    await switch_queues(broker, settings.topic, queues or {}, store)
     if settings.topic.is_lite:  # the tool's next broker group must find this one in the route
         await broker.registrar.announce(settings.topic.topic_name)
 

@@ -84,8 +84,9 @@ class LayoutChange(Body):
     """Body of 77021: advance change `number` to `phase`, which is at least CUT.
 
     Number 0 requests the layout, after adding the broker groups in `queues` without a cut.
-    With FENCED it pauses the keyed sends of a lite topic instead, and with PUBLISHED it resumes
-    them with `queues`, or with the previous ones. 0.4.0 ignores the phase of number 0.
+    With FENCED it pauses the keyed sends of a lite topic instead, if its layout still has `queues`.
+    With PUBLISHED it resumes them with `queues`, or with the previous ones. 0.4.0 ignores the phase
+    of number 0.
 
     Attributes:
         queues, is_strict: see `TopicLayout`.

@@ -8,17 +8,19 @@ from pathlib import Path
 import pytest
 
 from ledgermq import Admin, Producer
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.layout import store
 from ledgermq.broker.requests.admin import lite_queues
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase
+from ledgermq.remoting.bodies.registration import retired_topic
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.delivery.test_keys import Keys
 from tests.integration.proxy import test_lite as grpc
 from tests.support import free_ports, until
-from tests.support.brokers import Brokers
+from tests.support.brokers import GROUP, Brokers
 from tests.support.requests import group_request, send_request, topic_request
 
 from .test_lite_topics import Chat, opened
@@ -125,10 +127,68 @@ async def test_concurrent_changes_end_in_the_layout_of_the_route(tmp_path, monke
         await uses_the_route(old, 4)
 
 
+async def test_a_change_starts_again_if_another_has_overtaken_it(tmp_path, monkeypatch):
+    switch = lite_queues._pause_and_resume
+
+    async def overtaken(*args) -> None:
+        monkeypatch.setattr(lite_queues, "_pause_and_resume", switch)
+        await other.ask(topic_request("T", 1))
+        await switch(*args)
+
+    async with running(tmp_path) as (chat, other, old):
+        monkeypatch.setattr(lite_queues, "_pause_and_resume", overtaken)
+        await chat.ask(topic_request("T", 3))
+        await uses_the_route(old, 4)
+
+
+async def test_a_change_is_refused_until_another_has_stored_its_settings(tmp_path, monkeypatch):
+    switch = lite_queues._pause_and_resume
+    undo: list[asyncio.Task] = []
+
+    async def followed(*args) -> None:
+        monkeypatch.setattr(lite_queues, "_pause_and_resume", switch)
+        await switch(*args)
+        undo.append(asyncio.create_task(chat.ask(topic_request("T", 2))))
+        assert "another command" in (await other.ask(topic_request("T", 1), 2)).remark
+
+    async with running(tmp_path) as (chat, other, old):
+        monkeypatch.setattr(lite_queues, "_BUSY_RETRIES", 2)
+        monkeypatch.setattr(lite_queues, "_pause_and_resume", followed)
+        await chat.ask(topic_request("T", 3))
+        await undo[0]  # at the same leader, it waits instead
+        await uses_the_route(old, 4)
+
+
+async def test_a_pause_ends_although_its_response_and_a_resume_are_lost(tmp_path, monkeypatch):
+    step_at, lost = lite_queues._step_at, [Phase.PUBLISHED, Phase.FENCED]
+
+    async def with_failover(broker, name, step) -> str:
+        if name != "Z" or not lost:
+            return await step_at(broker, name, step)
+        if lost.pop() is Phase.FENCED:
+            await step_at(broker, name, step)
+        raise PeerError(14, "connection lost")
+
+    async with running(tmp_path) as (chat, _, old):
+        monkeypatch.setattr(lite_queues, "_step_at", with_failover)
+        await chat.ask(topic_request("T", 3), 14)
+        await uses_the_route(old, 4)
+
+
+async def test_a_retired_group_is_no_part_of_the_layout(tmp_path):
+    async with running(tmp_path, has_topic=False) as (chat, other, old), Admin(chat.where) as admin:
+        await other.ask(topic_request(retired_topic("Z"), 1))
+        await until(lambda: chat.group.name_servers[0].server.table.route(retired_topic("Z")))
+        for queues in (2, 3):
+            await admin.create_topic("T", queues=queues)
+            await uses_the_route(old, queues)
+            await finish(chat)
+
+
 async def test_an_abandoned_pause_survives_a_restart_and_then_ends(tmp_path, monkeypatch):
     async with running(tmp_path) as (chat, other, old):
         send = send_request("T", b"x", 0, layout=old._instance.routes.cached("T").mark)
-        pause = LayoutChange(topic="T", phase=Phase.FENCED)
+        pause = LayoutChange(topic="T", phase=Phase.FENCED, queues={GROUP: 2, "Z": 2})
         await other.ask(request(RequestCode.CHANGE_LAYOUT, body=pause.encode()))
         await other.group.stop()
         await other.group.start()
