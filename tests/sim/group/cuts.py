@@ -11,6 +11,8 @@ from ledgermq.broker.state import layouts
 from ledgermq.remoting.bodies.layout import Cut, LayoutChange, Phase, TopicLayout
 from tests.sim.invariants import ViolationError
 
+from .run_settings import has_pauses
+
 if TYPE_CHECKING:
     from ledgermq.broker.group.engine import GroupEngine
 
@@ -59,6 +61,9 @@ class Cuts:
         stored = layout_store(self._group, replica.node)
         created = replica.metadata.creation_index(topic)
         layout = stored.get(topic) or TopicLayout()
+        if has_pauses(self._group.seed) and queues == 1 and layout.phase >= Phase.PUBLISHED:
+            await self._pause(replica, topic, layout)
+            return
         change = LayoutChange(topic=topic, number=layout.number, queues=layout.queues)
         if layout.phase >= Phase.PUBLISHED:
             change = LayoutChange(topic=topic, number=layout.number + 1, queues={_ME: queues})
@@ -75,6 +80,13 @@ class Cuts:
             step = partial(layouts.advanced, number=change.number, phase=phase, me=_ME)
             await stored.edit_topic(topic, step)
         self._group.operations["layouts changed"] += 1
+
+    async def _pause(self, replica: "GroupEngine", topic: str, layout: TopicLayout) -> None:
+        """Pause and resume a topic, as the refused change of a lite topic does."""
+        stored = layout_store(self._group, replica.node)
+        await stored.pause(topic, layout.queues)
+        await stored.resume(topic, {})
+        self._group.operations["topics paused"] += 1
 
     def _check_cut(self, replica: "GroupEngine", key: _CutKey, cut: Cut) -> None:
         if (known := self._cuts.setdefault(key, cut)) != cut:

@@ -117,6 +117,11 @@ def has_names(seed: int) -> bool:
     return has_keys(seed) and seed // 512 % 2 == 1 and seed not in _BEFORE_SWITCHES
 
 
+def has_pauses(seed: int) -> bool:
+    """Return whether a run that changes layouts also pauses topics: never with clients."""
+    return seed // 128 % 2 == 1 and not has_clients(seed) and seed not in _BEFORE_SWITCHES
+
+
 def has_retries(seed: int) -> bool:
     """Return whether producers repeat their sends: in half of the runs with clients."""
     return has_clients(seed) and seed // 256 % 2 == 1 and seed not in _BEFORE_RETRIES
