@@ -498,7 +498,8 @@ class Delivery:
             remark = f"no broker takes messages for topic {self._topic}"
             names = self._sender.instance.name_servers.text
             return BrokerRefused(names, ResponseCode.NO_PERMISSION, remark)
-        return LedgerMQError(f"the route has no leader of {', '.join(sorted(route.brokers))}")
+        groups = [self._fixed_queue.broker_name] if self._fixed_queue else sorted(route.brokers)
+        return LedgerMQError(f"the route has no leader of {', '.join(groups)}")
 
     async def _prepare_retry(self, failure: Failure) -> None:
         """Wait until a retry can succeed.
