@@ -44,9 +44,9 @@ from .retries import own_copies, retry_owners
 log = logging.getLogger(__name__)
 
 _ROUND_S: Final = 0.5
-# While a group's retry topic is watched, its pops cause a check only once in so many rounds. That
-# check notices an offset reset.
-_ROUTINE_ROUNDS: Final = 20
+# After the check of a pop, the group's retry topic is watched. So further pops cause a check only
+# once in so many rounds, which notices an offset reset.
+_ROUTINE_ROUNDS: Final = 60
 # Maximum number of messages in one append.
 _MAX_MOVED: Final = 128
 _topic_of = itemgetter(0)
@@ -110,22 +110,21 @@ class InheritedRetries(LeaderTask):
     @override
     async def _run(self) -> None:
         has_moved = False
+        checked: dict[str, str] = {}  # by group: the popped topic of its last check, or ""
         for number in itertools.count():
             await asyncio.sleep(0 if has_moved else _ROUND_S)
-            is_routine = number % _ROUTINE_ROUNDS == 0
-            self.check(g for g in self.popping if is_routine or self._is_unwatched(g))
+            if number % _ROUTINE_ROUNDS == 0:
+                checked.clear()
+            self.check(itertools.filterfalse(checked.get, self.popping))
             due, self._due, has_moved = self._due, {}, False
             for group in due:
                 await budget.pause()
+                checked[group] = self.popping.pop(group, "")
                 try:
-                    has_moved |= await self._visit(group, self.popping.pop(group, ""))
+                    has_moved |= await self._visit(group, checked[group])
                 except LedgerMQError as e:
                     self.check([group])
                     self._once.warning("the retries of %s cannot be moved yet: %s", group, e)
-
-    def _is_unwatched(self, group: str) -> bool:
-        retry = topics.retry_topic(group)
-        return retry in self._metadata.topics and group not in self._watched.get(retry, ())
 
     async def _visit(self, group: str, popped_topic: str) -> bool:
         """Move some retries of each queue that no member reads; return whether there were any."""

@@ -218,9 +218,9 @@ class ClientTable(Generic[C]):
 
         The table may change between two groups.
         """
-        for name in {**self._consumers, **self.inherited}:
-            if any(self.pulling_members(name)):
-                parts = self._parts(name)
+        names = [name for name, group in self._consumers.items() if group.consume_type != _POP]
+        for name in dict.fromkeys([*names, *self.inherited]):
+            if parts := self._parts(name):
                 topics = {topic for part in parts for topic in part.subscriptions}
                 known = ConsumerGroup(
                     members={m.client_id: m for part in parts for m in part.clients().values()},

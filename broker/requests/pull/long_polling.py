@@ -20,8 +20,8 @@ from ledgermq.remoting.connection import Connection
 
 MAX_HELD = 100_000
 _SWEEP_MS = 100
-# Pulls that one sweep checks for a closed connection.
-_MAX_CHECKED = 500
+# One sweep checks this share of the pulls for a closed connection, up to a maximum.
+_CHECKED_SHARE, _MAX_CHECKED = 0.05, 500
 # Pulls that new messages wake in the loop iteration of their arrival.
 _MAX_WOKEN = 256
 # Pulls that any other work visits in one loop iteration.
@@ -78,7 +78,7 @@ class Held(Protocol):
 class LongPolling:
     """The held pulls, by queue and by deadline; `len` is their number.
 
-    The pulls of closed connections are removed at a rate of 5,000 checked pulls a second.
+    The pulls of closed connections are removed in the background, with up to 5,000 checks a second.
 
     Attributes:
         held: the held pulls, by topic and queue id.
@@ -254,9 +254,10 @@ class LongPolling:
     def _sweep(self) -> None:
         self._timer = None
         self._begin(self._all(mono_ms() // _SWEEP_MS), self._expire, _SLICE)
-        checked = list(islice(self._unchecked, _MAX_CHECKED))
+        count = min(_SLICE + int(self._count * _CHECKED_SHARE), _MAX_CHECKED)
+        checked = list(islice(self._unchecked, count))
         self._visit([pull for pull in checked if pull.is_closed()], self._expire)
-        if len(checked) < _MAX_CHECKED or not self._count:
+        if len(checked) < count or not self._count:
             self._unchecked = self._all()
         if self._count and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_SWEEP_MS / 1000, self._sweep)

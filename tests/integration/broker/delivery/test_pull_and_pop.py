@@ -110,10 +110,10 @@ async def test_pops_cause_no_check_until_a_retry_arrives(tmp_path, monkeypatch) 
         retries = (await keys.group.leader()).requests.inherited_retries
         await add_retry(keys, RETRY, "a1")
         await keys.pop("a1")
-        await until(lambda: not retries._due, what="the last check")
-        await keys.pop("")
-        await asyncio.sleep(5 * inherited_retries._ROUND_S)
-        assert retries.popping == {"CG": "T"}
+        async with asyncio.timeout(10):
+            while retries._due or not retries.popping:  # until a pop has caused no check
+                await keys.pop("")
+                await asyncio.sleep(5 * inherited_retries._ROUND_S)
         await add_retry(keys, RETRY, "b1")
         await keys.pop("b1")
 
