@@ -66,6 +66,9 @@ _ANSWERS: Final = frozenset(
 _CACHE_MS: Final = 5000
 # Settings that are used in this last part of that time are refreshed before a call has to wait.
 _AHEAD_MS: Final = 1000
+# One refresh a second starts with this much time left. Its response confirms the other
+# settings, which a busy mqproxy would otherwise all refresh while that response is under way.
+_EARLY_MS: Final = 3000
 _MAX_CACHED: Final = 10_000
 # The timeout of each request; shorter than the default timeout of clients.
 _TIMEOUT_MS: Final = 2000
@@ -126,6 +129,7 @@ class Metadata:
         # By kind and name; the one that was refreshed last is the last.
         self._known: dict[tuple[str, str], _Known[Any]] = {}
         self._refreshes: SharedTasks[tuple[str, str], None] = SharedTasks()
+        self._next_early_ms = 0
 
     async def close(self) -> None:
         """Close the connections."""
@@ -283,7 +287,8 @@ class Metadata:
             known.until_ms = max(known.until_ms, confirmed_ms + _CACHE_MS)
         if now_ms >= known.until_ms:
             return None
-        if known.until_ms - now_ms < _AHEAD_MS:
+        if known.until_ms - now_ms < (_EARLY_MS if now_ms >= self._next_early_ms else _AHEAD_MS):
+            self._next_early_ms = now_ms + _AHEAD_MS
             self._refresh(key, known, read)
         return known.value
 

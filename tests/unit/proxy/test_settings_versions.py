@@ -1,5 +1,9 @@
 """A leader's version confirms settings only while nothing that they depend on has changed."""
 
+import asyncio
+
+from ledgermq.proxy import metadata
+from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.settings_versions import SettingsVersions, Source
 
 READ = Source({"a": "1", "b": "7"}, 1000)
@@ -26,3 +30,22 @@ def test_another_version_or_route_confirms_nothing():
 
 def test_settings_are_read_again_after_a_minute():
     assert after(READ._replace(asked_ms=999_000)).confirmed_ms(READ) == 61_000
+
+
+async def test_one_early_refresh_confirms_the_other_settings(monkeypatch):
+    async def read(known):
+        reads.append(now_ms)
+        known.value, known.source = "settings", READ._replace(asked_ms=now_ms)
+        cache._versions.add(known.source)
+
+    now_ms, reads, keys = 1000, [], [("topic", str(n)) for n in range(50)]
+    monkeypatch.setattr(metadata, "mono_ms", lambda: now_ms)
+    cache = metadata.Metadata(ProxyConfig(), None, None)
+    for key in keys:
+        await cache._get(key, read, 1000)
+    reads.clear()
+    while (now_ms := now_ms + 500) < 20_000:
+        assert all(cache._cached(key, read) for key in keys)
+        await asyncio.sleep(0.001)
+    await cache.close()
+    assert len(reads) < 20
