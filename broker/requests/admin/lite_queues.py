@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from typing import Final
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import layouts
@@ -30,6 +31,8 @@ _BUSY_RETRIES: Final = 10
 _BUSY_S: Final = 0.1
 # Enough for most failovers, and less than the timeout of the tools.
 _RESUME_S: Final = 2.0
+# A change that has stalled for so long starts again, because a pause ends by itself after 33 s.
+_STALLED_MS: Final = 15_000
 
 
 async def switch_queues(
@@ -150,7 +153,12 @@ async def _pause_and_resume(
     broker: RequestContext, topic: str, groups: Mapping[str, TopicConfig], queues: dict[str, int]
 ) -> None:
     """Resume with `queues` if every group pauses with all messages finished; else as before."""
-    resume = LayoutChange(topic=topic, phase=Phase.PUBLISHED)
+    resume, start_ms = LayoutChange(topic=topic, phase=Phase.PUBLISHED), mono_ms()
+
+    def refuse_stalled() -> None:
+        if mono_ms() - start_ms > _STALLED_MS:
+            reason = f"the change of topic {topic} has stalled; check the leaders, and repeat it"
+            raise PeerError(ResponseCode.SYSTEM_BUSY, reason)
 
     async def pause(name: str) -> str:
         seen = layouts.layout_of(groups[name]).queues
@@ -167,11 +175,13 @@ async def _pause_and_resume(
         for name in rest:
             asked.append(name)  # a pause that fails may be stored
             _refuse_unfinished(topic, await pause(name))
+        refuse_stalled()
         resume.queues = queues
     finally:
         await asyncio.gather(*(_repeat_step(broker, name, resume) for name in asked))
         with suppress(PeerError):  # its pause ends when the layout settles
             await _step_at(broker, first, resume)
+    refuse_stalled()
 
 
 async def _repeat_step(broker: RequestContext, name: str, step: LayoutChange) -> None:

@@ -175,6 +175,25 @@ async def test_a_pause_ends_although_its_response_and_a_resume_are_lost(tmp_path
         await uses_the_route(old, 4)
 
 
+@pytest.mark.parametrize("phase", [Phase.FENCED, Phase.PUBLISHED])
+async def test_a_leader_that_stalls_beyond_the_pause_checks_again(tmp_path, monkeypatch, phase):
+    monkeypatch.setattr(store, "SETTLE_MS", 1000)
+    monkeypatch.setattr(lite_queues, "_STALLED_MS", 500)
+    step_at, last = lite_queues._step_at, "Z" if phase is Phase.FENCED else GROUP
+
+    async def stalling(broker, name, step) -> str:
+        found = await step_at(broker, name, step)
+        if (name, step.phase) == (last, phase):
+            monkeypatch.setattr(lite_queues, "_step_at", step_at)
+            await queues_of(old)
+        return found
+
+    async with running(tmp_path) as (chat, _, old):
+        monkeypatch.setattr(lite_queues, "_step_at", stalling)
+        assert "would overtake" in (await chat.ask(topic_request("T", 3), 29)).remark
+        await uses_the_route(old, 4)
+
+
 async def test_a_retired_group_is_no_part_of_the_layout(tmp_path):
     async with running(tmp_path, has_topic=False) as (chat, other, old), Admin(chat.where) as admin:
         await other.ask(topic_request(retired_topic("Z"), 1))
