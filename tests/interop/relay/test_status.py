@@ -9,7 +9,6 @@ import pytest
 
 
 @pytest.mark.interop
-@pytest.mark.thorough
 def test_status_names_the_role_of_the_relay(relayed):
     cluster, _ = relayed
     words = [Path(sys.executable).with_name("ledgermq"), "status"]
