@@ -101,7 +101,7 @@ def test_updater_has_limits_for_a_namespace_with_a_quota(render, updater, has_li
 
 def test_every_workload_gets_the_pod_values(render):
     workloads = [each for each in render(EVERYTHING).values() if "template" in each.get("spec", {})]
-    assert len(workloads) == 7
+    assert len(workloads) == 8
     for workload in workloads:
         template = json.dumps(workload["spec"]["template"], sort_keys=True)
         is_updater = workload["metadata"]["name"].endswith("updater")
@@ -113,7 +113,8 @@ def test_every_workload_gets_the_pod_values(render):
 def test_other_groups_do_not_change_when_one_is_added_or_retired(render):
     two, three = render(EVERYTHING), render(EVERYTHING | {"groups": 3})
     without_first = render(EVERYTHING | {"groups": 3, "retiredGroups": ["RaftNode00"]})
-    assert two == {key: three[key] for key in two}
+    with_a_new_port = {("Service", "mqrelay"), ("Deployment", "mqrelay")}
+    assert {key for key in two if two[key] != three[key]} == with_a_new_port
     group = "ledgermq/group"
     kept = {k: v for k, v in three.items() if v["metadata"]["labels"].get(group) != "RaftNode00"}
     assert without_first == kept
