@@ -99,4 +99,5 @@ BEFORE_SWITCHES = [
 # Add a new seed here.
 FOUND = [
     *BEFORE_SWITCHES,
+    Found(0x185, "simulation: the only store that survived a takeover had a damaged entry"),
 ]

@@ -253,11 +253,11 @@ class Group:
         if member.hurt:
             self.marks[Mark.AMNESIAC_ADMITTED] += 1
         self.tell(name, f"is a member again, was {before.name}; {member.hurt or 'unhurt'}")
-        if not self._has_rotten_entry(member):
+        if not self.has_rotten_entry(member):
             member.hurt = ""
         member.lost_power = False
 
-    def _has_rotten_entry(self, member: Member) -> bool:
+    def has_rotten_entry(self, member: Member) -> bool:
         """A node may be admitted for another reason before it has read an old, damaged entry."""
         for written in filter(None, map(member.witness.held.at, member.rotten)):
             path, offset = member.place_of(written.pos)

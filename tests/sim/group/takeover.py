@@ -27,6 +27,8 @@ class Takeover:
         self._group, self._world = group, group.world
         self._old = group.all
         Random(group.seed ^ 0x74616B65).shuffle(self._old)
+        # A store with a damaged entry cannot be the only survivor: it rightly stops at that entry.
+        self._old.sort(key=group.has_rotten_entry, reverse=True)
         self._nodes = Unwatched(group, _RULE)
 
     def run(self, way: str) -> None:
