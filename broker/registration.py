@@ -21,6 +21,7 @@ from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.replaced_stores import StoreAt, encode_stores, moves_in, stores_in
 from ledgermq.base.tasks import Tasks, cancel_all, wait_up_to
+from ledgermq.broker.state.layouts import layout_of
 from ledgermq.remoting.bodies.layout import layout_text
 from ledgermq.remoting.bodies.registration import (
     REGISTERED_LAYOUT,
@@ -321,11 +322,13 @@ class Registrar:
     async def _body(self, topics: dict[str, TopicConfig], version: DataVersion) -> bytes:
         mask = self._config.broker_permission
         # Name servers forget a wiped write permission (205) at each changed registration.
-        if retired_topic(self._config.broker_name) in self._metadata.topics:
+        if is_retired := retired_topic(self._config.broker_name) in self._metadata.topics:
             mask &= ~PERM_WRITE
         topics.pop(INTERNAL_TOPIC, None)
         for name, config in topics.items():
-            topics[name] = _masked(config, mask)
+            # A lite topic's names must not move to its other groups; `is_closed` rejects the sends.
+            stays = not is_retired and config.is_lite and len(layout_of(config).queues) > 1
+            topics[name] = _masked(config, mask | PERM_WRITE if stays else mask)
             await budget.pause()
         wrapper = TopicConfigSerializeWrapper(topic_config_table=topics, data_version=version)
         registration = RegisterBrokerBody(topic_config_serialize_wrapper=wrapper)

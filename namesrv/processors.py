@@ -14,6 +14,7 @@ from ledgermq.base.checksum import crc32
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.addresses import split_address
 from ledgermq.remoting.acl.relayed import accept_relay
+from ledgermq.remoting.bodies.lite import LEFT_WITH
 from ledgermq.remoting.bodies.registration import DataVersion, RegisterBrokerBody
 from ledgermq.remoting.bodies.route import (
     ALIAS_LANGUAGES,
@@ -295,6 +296,9 @@ def route(server: NameServer, connection: Connection, command: RemotingCommand) 
     standard = command.reads_standard_json or bool(header.accept_standard_json_only)
     extras = _extras_for(server, connection, command.language)
     found = server.routes.get(topic, order, standard=standard, extras=extras)
+    if found is None and (left := server.table.left_with(topic)):
+        problem = f"all broker groups of the lite topic {topic} are down: {', '.join(left)}"
+        return response(ResponseCode.TOPIC_NOT_EXIST, problem, {LEFT_WITH: " ".join(left)})
     if found is None or isinstance(found, bytes):
         return _route_answer(topic, found)
     return _long_route(topic, found)
@@ -414,7 +418,7 @@ def wipe_write_perm(server: NameServer, command: RemotingCommand) -> RemotingCom
     count = server.table.wipe_write_perm(name)
     log.info("write permission removed: broker=%s topics=%d", name, count)
     ext = headers.WipeWritePermResponse(wipe_topic_count=count).to_ext()
-    return response(ResponseCode.SUCCESS, None, ext)
+    return response(ResponseCode.SUCCESS, _kept_permissions(server, name), ext)
 
 
 def add_write_perm(server: NameServer, command: RemotingCommand) -> RemotingCommand:
@@ -423,7 +427,20 @@ def add_write_perm(server: NameServer, command: RemotingCommand) -> RemotingComm
     count = server.table.add_write_perm(name)
     log.info("write permission added: broker=%s topics=%d", name, count)
     ext = headers.AddWritePermResponse(add_topic_count=count).to_ext()
-    return response(ResponseCode.SUCCESS, None, ext)
+    return response(ResponseCode.SUCCESS, _kept_permissions(server, name), ext)
+
+
+def _kept_permissions(server: NameServer, broker_name: str) -> str | None:
+    """Log and return a warning if a change of the write permission has left topics out."""
+    if not (kept := server.table.spread_lite_topics(broker_name)):
+        return None
+    more = f" and {len(kept) - 1} more" if len(kept) > 1 else ""
+    warning = (
+        f"{broker_name} keeps its permission for the lite topic {min(kept)}{more}, because names"
+        " would move between broker groups. Change it with mqadmin updateTopicPerm"
+    )
+    log.warning("%s", warning)
+    return warning
 
 
 def delete_topic(server: NameServer, command: RemotingCommand) -> RemotingCommand:

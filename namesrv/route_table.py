@@ -31,6 +31,7 @@ FLAG_UNIT = 1
 FLAG_UNIT_SUB = 2
 
 _SYSTEM_ERROR = 1
+_MAX_LEFT_GROUPS = 64
 
 
 @dataclass(slots=True)
@@ -64,6 +65,10 @@ class RouteTable:
         self._ordered: set[tuple[str, str]] = set()
         # (topic, broker name) -> the `REGISTERED_LAYOUT` of that group.
         self._layouts: dict[tuple[str, str], str] = {}
+        # (topic, broker name) of the lite topics.
+        self._lite: set[tuple[str, str]] = set()
+        # The lite topics of each group that has left, until it has a leader again.
+        self._left: dict[str, set[str]] = {}
 
     # --- members ------------------------------------------------------------------------------
 
@@ -99,6 +104,7 @@ class RouteTable:
         self._store_member(reg, now_ms)
         refused = 0
         if self._may_set_topics(reg):
+            self._left.pop(reg.broker_name, None)
             unchanged = same_role and before is not None and before.version == reg.version
             is_part = reg.part_may_differ is not None
             changed = bool(reg.part_may_differ) if is_part else not unchanged
@@ -197,6 +203,15 @@ class RouteTable:
             if name not in self._topics[topic] and self._leader(name) is None
         }
 
+    def left_with(self, topic: str) -> list[str]:
+        """Return the groups that have left with a lite topic; no other group may create it."""
+        return sorted(name for name, topics in self._left.items() if topic in topics)
+
+    def spread_lite_topics(self, broker_name: str) -> set[str]:
+        """Return a group's lite topics that have other groups, to which their names could move."""
+        own = (topic for topic, name in self._lite if name == broker_name)
+        return {t for t in own if len(self._topics[t]) > 1 or (t, broker_name) in self._layouts}
+
     def is_ordered(self, topic: str) -> bool:
         """Return whether a group has registered the topic as ordered."""
         return any((topic, name) in self._ordered for name in self._topics.get(topic, ()))
@@ -271,15 +286,15 @@ class RouteTable:
         return removed
 
     def wipe_write_perm(self, broker_name: str) -> int:
-        """Make every topic of a group read-only until a registration changes it.
+        """Make a group's topics read-only until a registration changes them.
 
         Returns:
-            The number of the group's topics.
+            Their number. The `spread_lite_topics` keep their permission.
         """
         return self._change_perm(broker_name, lambda perm: perm & ~PERM_WRITE)
 
     def add_write_perm(self, broker_name: str) -> int:
-        """Make every topic of a group readable and writable; return their number."""
+        """Make a group's topics readable and writable; see `wipe_write_perm`."""
         return self._change_perm(broker_name, lambda _: PERM_RW)
 
     def delete_topic(self, topic: str, cluster: str = "") -> bool:
@@ -287,6 +302,8 @@ class RouteTable:
 
         A broker that still has the topic adds it again with its next changed registration.
         """
+        for topics in self._left.values():
+            topics.discard(topic)
         queues = self._topics.get(topic, {})
         removed = [n for n in queues if not cluster or self._groups[n].cluster == cluster]
         for name in removed:
@@ -385,6 +402,10 @@ class RouteTable:
         del group.addrs[member.broker_id]
         if not group.addrs and member.broker_name != keep_group:
             del self._groups[member.broker_name]
+            if lite := {topic for topic, name in self._lite if name == member.broker_name}:
+                self._left[member.broker_name] = lite
+            if len(self._left) > _MAX_LEFT_GROUPS:
+                del self._left[next(iter(self._left))]
             self._drop_topics(member.broker_name, lambda _: True)
 
     def _store_topics(self, reg: Registration, *, changed: bool) -> int:
@@ -406,6 +427,9 @@ class RouteTable:
                 topic_sys_flag=config.topic_sys_flag,
             )
             part = topic, broker_name
+            self._lite.discard(part)
+            if config.is_lite:
+                self._lite.add(part)
             # Producers of FIFO messages choose a queue by the number of different names, too.
             is_ordered = config.order or config.attributes.get("message.type") == "FIFO"
             layout = config.attributes.get(REGISTERED_LAYOUT)
@@ -430,6 +454,7 @@ class RouteTable:
         queues = self._topics[topic]
         del queues[broker_name]
         self._ordered.discard((topic, broker_name))
+        self._lite.discard((topic, broker_name))
         self._layouts.pop((topic, broker_name), None)
         if not queues:
             del self._topics[topic]
@@ -438,7 +463,8 @@ class RouteTable:
         return topic in self._topics or len(self._topics) < self.max_topics
 
     def _change_perm(self, broker_name: str, change: Callable[[int], int]) -> int:
-        found = [q[broker_name] for q in self._topics.values() if broker_name in q]
+        topics = self._topics.keys() - self.spread_lite_topics(broker_name)
+        found = [queue for topic in topics if (queue := self._topics[topic].get(broker_name))]
         for queue in found:
             queue.perm = change(queue.perm)
         self.changes += 1

@@ -6,6 +6,7 @@ from contextlib import aclosing
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.remoting.bodies.lite import LEFT_NEXT_STEP, LEFT_WITH
 from ledgermq.remoting.bodies.route import ClusterInfo, TopicRouteData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -88,17 +89,20 @@ class OtherGroups:
         """Return a topic's route from the first name server that has one.
 
         Raises:
-            PeerError: 17 if a name server reports that it has none, else 14.
+            PeerError: 29 if only other groups have this lite topic, and they are down; 17 if a name
+                server reports that it has no route; else 14.
         """
         code, ext = RequestCode.GET_ROUTEINFO_BY_TOPIC, RouteRequest(topic=topic).to_ext()
-        error = PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "no name server responds")
+        error, down = PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "no name server responds"), ""
         async with aclosing(self._responses(code, ext)) as answers:
             async for answer in answers:
                 if answer.code == ResponseCode.SUCCESS:
                     return TopicRouteData.decode(answer.body)
+                if answer.field(LEFT_WITH) not in {None, self._config.broker_name}:
+                    down = f"{answer.remark}. {LEFT_NEXT_STEP}"
                 if answer.code == ResponseCode.TOPIC_NOT_EXIST:
                     error = PeerError(answer.code, f"no name server has a route of {topic}")
-        raise error
+        raise PeerError(ResponseCode.INVALID_PARAMETER, down) if down else error
 
     async def _ask_name_servers(self, code: int) -> AsyncGenerator[bytes]:
         """Yield the bodies of their successful responses."""

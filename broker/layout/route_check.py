@@ -4,18 +4,19 @@ They may if an operator has changed the topic, for example with `updateTopic`. T
 route only lacks a broker group that is down or not registered yet: the other groups would accept
 its keys without a cut.
 
-A lite topic stores such a route as its layout. If its senders were offered the stored mark instead,
-they could keep their route after a later change back to that mark.
+A lite topic stores an allowed route as its layout. If its senders were offered the stored mark
+instead, they could keep their route after a later change back to that mark.
 """
 
 import asyncio
+import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from msgspec.structs import replace
-
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
+from ledgermq.base.log_once import LogOnce
 from ledgermq.base.tasks import cancel_all
 from ledgermq.remoting.bodies.layout import TopicLayout, layout_mark
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -26,13 +27,22 @@ from ledgermq.remoting.names import PERM_WRITE
 from .other_groups import OtherGroups
 from .store import LayoutStore
 
+log = logging.getLogger(__name__)
+
 # A checked route counts for this long; a sender tries again after 500 ms.
 _VALID_MS: Final = 3000
 _PAUSE_S: Final = 0.2
+_LOG_AGAIN_MS: Final = 60_000
 
 
 class RouteCheck:
-    """Checks the routes of topics in the background, when senders ask for it."""
+    """Checks the routes of topics in the background, when senders ask for it.
+
+    Attributes:
+        adopt: gives a lite topic the write queues of its route, or raises `PeerError`.
+    """
+
+    adopt: Callable[[str, TopicLayout, dict[str, int]], Awaitable[None]]
 
     def __init__(self, stored: LayoutStore, others: OtherGroups) -> None:
         self._stored = stored
@@ -40,6 +50,14 @@ class RouteCheck:
         # Topic -> the mark of its complete route, and when that was requested.
         self._complete: dict[str, tuple[int, int]] = {}
         self._checks: dict[str, asyncio.Task[None]] = {}
+        # Lite topic -> why its route was not adopted, and when.
+        self._problems: dict[str, tuple[str, int]] = {}
+        self._once = LogOnce(log, _LOG_AGAIN_MS)
+
+    def problem(self, topic: str) -> str:
+        """Return why the last check has refused the route of a lite topic; else ""."""
+        problem, checked_ms = self._problems.get(topic, ("", 0))
+        return problem if mono_ms() - checked_ms < _VALID_MS else ""
 
     def is_complete(self, topic: str, layout: TopicLayout, mark: int) -> bool:
         """Whether the route with this mark is known to be complete; if not, start a check."""
@@ -65,9 +83,16 @@ class RouteCheck:
                 if not self._stored.is_lite(topic):
                     self._complete[topic] = mark, now_ms
                 elif mark != layout.mark:
-                    routed = replace(layout, queues=dict.fromkeys(listed, 0) | counts, mark=mark)
-                    await self._stored.replace_layout(topic, layout, routed)
+                    await self._adopt(topic, layout, counts)
         await asyncio.sleep(_PAUSE_S)
+
+    async def _adopt(self, topic: str, layout: TopicLayout, queues: dict[str, int]) -> None:
+        try:
+            await self.adopt(topic, layout, queues)
+        except PeerError as e:
+            self._problems = {t: p for t, p in self._problems.items() if self.problem(t)}
+            self._problems[topic] = e.remark, mono_ms()
+            self._once.warning("sends to %s are rejected: %s", topic, e.remark)
 
     async def _has_deleted(self, broker_name: str, topic: str) -> bool:
         command = request(RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic).to_ext())

@@ -100,8 +100,8 @@ class LayoutStore:
         deleted_ms = self._deleted_ms.get(name)
         is_again = deleted_ms is not None and mono_ms() - deleted_ms < _OLD_ROUTES_MS
         is_new_lite = settings.is_lite and name not in self._node.metadata.topics
-        # Even a single group must then reject the keys that were placed by the previous route.
-        needs_mark = is_again and not self.get(name)
+        # Even a single group must then reject the keys that were placed by another route.
+        needs_mark = (is_again or settings.is_lite) and not self.get(name)
         try:
             if queues or needs_mark:
                 self._node.require(Feature.LAYOUTS)
@@ -120,7 +120,13 @@ class LayoutStore:
             await self._edit(name, lambda t: with_layout(layouts.with_settings(settings, t)), put)
 
     async def add_groups(self, topic: str, queues: Mapping[str, int]) -> TopicLayout:
-        """Add broker groups to a topic's layout without a cut; see `layouts.with_groups`."""
+        """Add broker groups to a topic's layout without a cut; see `layouts.with_groups`.
+
+        A lite topic only gets a mark, so that `RouteCheck` decides on the other groups.
+        """
+        if self.is_lite(topic):
+            marked = partial(_with_own_mark, me=self.broker_name)
+            return await self.edit_topic(topic, lambda t: t if _has_queues(t) else marked(t))
         return await self.edit_topic(topic, partial(_with_groups, queues=queues))
 
     async def pause(self, topic: str, seen: Mapping[str, int]) -> list[int]:
@@ -129,9 +135,10 @@ class LayoutStore:
         known = self._node.metadata.topics.get(topic)
         return self._ends(known) if known else []
 
-    async def resume(self, topic: str, queues: Mapping[str, int]) -> None:
+    async def resume(self, step: LayoutChange) -> None:
         """End a pause; see `layouts.resumed`."""
-        await self.edit_topic(topic, lambda t: layouts.resumed(t, queues, wall_ms() + SETTLE_MS))
+        resumed = partial(layouts.resumed, moves_names=step.is_strict)
+        await self.edit_topic(step.topic, lambda t: resumed(t, step.queues, wall_ms() + SETTLE_MS))
 
     def is_lite(self, topic: str) -> bool:
         """Whether a topic exists and is a lite topic."""
@@ -196,6 +203,10 @@ class LayoutStore:
         )
 
 
+def _has_queues(topic: TopicConfig) -> bool:
+    return bool(layouts.layout_of(topic).queues)
+
+
 def _with_own_mark(topic: TopicConfig, me: str) -> TopicConfig:
     """Return the topic with a layout of this group's queues, unless it has other groups."""
     layout, own = layouts.layout_of(topic), {me: topic.write_queue_nums}
@@ -208,7 +219,7 @@ def _with_groups(
     topic: TopicConfig, queues: Mapping[str, int], *, is_current: bool = False
 ) -> TopicConfig:
     known = layouts.layout_of(topic)
-    if not layouts.has_keys(topic):
+    if not layouts.has_keys(topic) or (topic.is_lite and known.queues):
         return topic
     layout = layouts.with_groups(known, queues, is_current=is_current)
     return topic if layout is known else replace(topic, stored_layout=layout)

@@ -36,7 +36,8 @@ _PAUSED: Final = 2
 
 def required_mark(layout: TopicLayout) -> int:
     """Return the mark that a marked send must have, or 0; negative if every send needs a mark."""
-    return -layout.mark if layout.is_strict and layout.phase < Phase.SETTLED else layout.mark
+    is_strict = layout.is_strict or layout.mark == _PAUSED
+    return -layout.mark if is_strict and layout.phase < Phase.SETTLED else layout.mark
 
 
 def accepts(required: int, mark: int) -> bool:
@@ -251,10 +252,19 @@ def paused(topic: TopicConfig, seen: Mapping[str, int], settles_ms: int) -> Topi
     return _published(topic, layout.queues, _PAUSED, settles_ms)
 
 
-def resumed(topic: TopicConfig, queues: Mapping[str, int], settles_ms: int) -> TopicConfig:
-    """Return the topic with a layout of these queues; if there are none, of its previous ones."""
+def resumed(
+    topic: TopicConfig, queues: Mapping[str, int], settles_ms: int, *, moves_names: bool = False
+) -> TopicConfig:
+    """Return the topic with a layout of these queues; if there are none, of its previous ones.
+
+    A change `moves_names` if the topic has had messages. Only such a change counts, and is strict.
+    """
     queues = queues or layout_of(topic).queues
-    return _published(topic, queues, layout_mark(queues) if queues else 0, settles_ms)
+    published = _published(topic, queues, layout_mark(queues) if queues else 0, settles_ms)
+    if published is topic or not moves_names:
+        return published
+    layout = layout_of(published)
+    return replace(topic, stored_layout=replace(layout, number=layout.number + 1, is_strict=True))
 
 
 def _published(
@@ -263,7 +273,8 @@ def _published(
     layout = layout_of(topic)
     if layout.phase < Phase.PUBLISHED:  # a cut must be completed
         return topic
-    layout = replace(layout, phase=Phase.PUBLISHED, is_strict=False, settles_ms=settles_ms)
+    is_strict = layout.is_strict and layout.phase < Phase.SETTLED
+    layout = replace(layout, phase=Phase.PUBLISHED, is_strict=is_strict, settles_ms=settles_ms)
     return replace(topic, stored_layout=replace(layout, queues=dict(queues), mark=mark))
 
 

@@ -1,5 +1,7 @@
 """Operations on name servers. They do not replicate to each other, so changes go to all."""
 
+from collections.abc import Callable
+
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.remoting.bodies.route import ClusterInfo, KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -42,17 +44,26 @@ async def set_name_server_key(session: Session, key: str, value: str) -> None:
     await session.update_name_servers(RequestCode.UPDATE_NAMESRV_CONFIG, body=body)
 
 
-async def set_writable(session: Session, broker_name: str, *, writable: bool) -> dict[str, int]:
+async def set_writable(
+    session: Session,
+    broker_name: str,
+    *,
+    writable: bool,
+    warn: Callable[[str], None] = lambda _text: None,
+) -> dict[str, int]:
     """Add or remove a broker's write permission in the routes; return the topics by name server.
 
     A name server forgets a removal at a restart, and when the broker registers changed topics.
+    `warn` gets the reason why topics keep their permission.
     """
+    add, wipe = RequestCode.ADD_WRITE_PERM_OF_BROKER, RequestCode.WIPE_WRITE_PERM_OF_BROKER
     header = BrokerNameRequest(broker_name=broker_name)
+    replies = await session.update_name_servers(add if writable else wipe, header)
+    for remark in {reply.remark for reply in replies.values() if reply.remark}:
+        warn(remark)
     if writable:
-        added = await session.update_name_servers(RequestCode.ADD_WRITE_PERM_OF_BROKER, header)
-        return {a: AddWritePermResponse.from_ext(r.ext).add_topic_count for a, r in added.items()}
-    wiped = await session.update_name_servers(RequestCode.WIPE_WRITE_PERM_OF_BROKER, header)
-    return {a: WipeWritePermResponse.from_ext(r.ext).wipe_topic_count for a, r in wiped.items()}
+        return {a: AddWritePermResponse.from_ext(r.ext).add_topic_count for a, r in replies.items()}
+    return {a: WipeWritePermResponse.from_ext(r.ext).wipe_topic_count for a, r in replies.items()}
 
 
 async def choose_side(session: Session, broker_name: str, address: str) -> None:

@@ -300,7 +300,7 @@ class Delivery:
             return
         self._maybe_stored |= failure is not None and failure.maybe_stored
         if failure is not None and failure.step is Step.NEW_LAYOUT:
-            self._on_new_layout(failure.offered_mark)
+            self._on_new_layout(failure)
             failure = None
         if (keyed := self._keyed) is not None:
             keyed.sends[self] = None
@@ -308,10 +308,12 @@ class Delivery:
                 return
         self._task = self._sender.instance.spawn("send", self._run_attempts(failure))
 
-    def _on_new_layout(self, offered_mark: int) -> None:
+    def _on_new_layout(self, failure: Failure) -> None:
+        assert isinstance(failure.error, BrokerRefused)
+        self._remark = failure.error.remark
         self._sender.retries += 1
         if self._keyed is not None:
-            self._keyed.rejected(offered_mark)
+            self._keyed.rejected(failure.offered_mark)
         else:
             self._sender.strict_topics.add(self._topic)
             self._mark = ANY_LAYOUT

@@ -21,6 +21,7 @@ from ledgermq.client.errors import (
     TopicNotFound,
     WrongType,
 )
+from ledgermq.remoting.bodies.lite import LEFT_NEXT_STEP, LEFT_WITH
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.namesrv import RouteRequest
@@ -73,6 +74,10 @@ def _reason(failure: LedgerMQError) -> str:
     ):
         return f"{failure.address} is a broker"
     return str(failure)
+
+
+class LiteTopicDown(TopicNotFound):
+    """All broker groups of a lite topic are down, and a send must not create it at another one."""
 
 
 class NameServers:
@@ -184,7 +189,7 @@ class NameServers:
         first = (self._current + rotate) % len(addresses)
         order = sorted(addresses[first:] + addresses[:first], key=self._is_silent)
         failures: list[LedgerMQError] = []
-        missing = ""
+        missing = down = ""
         ext = RouteRequest(topic=topic, accept_standard_json_only=True).to_ext()
         silent = set(order)
         asked = ask_in_turn(
@@ -204,9 +209,12 @@ class NameServers:
                         self._ask_last(silent.intersection(order[: order.index(address)]))
                         return reply.body
                     missing = reply.remark or f"unknown to {address}"
+                    down = missing if reply.field(LEFT_WITH) else down
                     limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S * len(silent))
         if missing:
             self._ask_last(silent)
+            if down:
+                raise LiteTopicDown(topic, down, LEFT_NEXT_STEP)
             raise TopicNotFound(topic, missing)
         is_refused = any(isinstance(failure, BrokerRefused) for failure in failures)
         reasons = "; ".join(map(_reason, failures))

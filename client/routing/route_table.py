@@ -3,13 +3,13 @@
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
-from hashlib import blake2b
 from zlib import crc32
 
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.layout import layout_mark
 from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.key_queues import jump_hash, queue_of_key
 from ledgermq.remoting.message import java_hash
 from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
 
@@ -103,11 +103,8 @@ class TopicRoute:
         It depends on the key and the queues only, not on the leaders. If a topic with n queues gets
         another one, one key in n + 1 moves there; all other keys stay.
         """
-        if not self._writable:
-            return None
-        scores = {name: _hash(f"{name}\0{key}") for name in self._writable}
-        name = max(scores, key=lambda name: scores[name])
-        return MessageQueue(self.topic, name, jump_hash(scores[name], self._writable[name]))
+        found = queue_of_key(key, self._writable)
+        return MessageQueue(self.topic, *found) if found else None
 
     def queue_of_group(self, message_group: str) -> MessageQueue | None:
         """Like `queue_of`, for a gRPC message group: as RocketMQ's own proxy chooses the queue."""
@@ -152,23 +149,6 @@ class TopicRoute:
 def _all_masters(brokers: Mapping[str, Mapping[int, str]]) -> list[str]:
     masters = [ids[LEADER_ID] for ids in brokers.values() if LEADER_ID in ids]
     return masters if len(masters) == len(brokers) else []
-
-
-def _hash(text: str) -> int:
-    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest())
-
-
-def jump_hash(key: int, buckets: int) -> int:
-    """Return a bucket from 0 on; if there is one more, few keys move.
-
-    Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm.
-    """
-    bucket, following = 0, 0
-    while following < buckets:
-        bucket = following
-        key = (key * 2862933555777941757 + 1) % (1 << 64)
-        following = int((bucket + 1) * (1 << 31) / ((key >> 33) + 1))
-    return bucket
 
 
 class QueuePicker:

@@ -22,7 +22,7 @@ from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
 
-from .nameservers import NameServers
+from .nameservers import LiteTopicDown, NameServers
 from .route_table import TopicRoute
 
 T = TypeVar("T")
@@ -327,7 +327,7 @@ class Routes:
                 if create or missing_ms < self.keep_missing_ms:
                     return cached
                 self.forget(topic)
-            if not create:
+            if not create or isinstance(e, LiteTopicDown):
                 raise
             left_ms = max(deadline_ms - mono_ms(), 1)
             return self._store(await self._provisional(topic, left_ms, e))

@@ -3,28 +3,31 @@
 The leader that gets the request pauses the keyed sends at all groups, checks that their messages
 are finished, and resumes the sends with the new layout. So all unfinished messages were placed by
 one layout, also between a tool's requests to the groups. If that leader dies, the pause settles
-like any layout, and the groups follow the route again (`RouteCheck`).
+like any layout, and the groups follow the route again (`adopt_route`).
 
 A deletion needs no check: it moves only the names whose messages it deletes.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext, suppress
 from typing import Final
+
+from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import layouts
-from ledgermq.remoting.bodies.layout import LayoutChange, Phase, layout_mark
-from ledgermq.remoting.bodies.lite import ANY_GROUP, UNFINISHED_FOR, reorder_problem
+from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout, layout_mark
+from ledgermq.remoting.bodies.lite import UNFINISHED_FOR, reorder_problem
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
-from ledgermq.remoting.bodies.stats import TopicStatsTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import PERM_WRITE
+
+from .lite_backlog import has_had_messages, unfinished_before, unfinished_in
 
 # A request waits so often, and so long, for another change: programs may create a topic at once.
 _BUSY_RETRIES: Final = 10
@@ -73,7 +76,7 @@ async def _try_switch(
     if others is None:
         return planned
     groups = others | ({me: known} if known else {})
-    retired = {group for group in (me, *others) if await _is_retired(broker, group)}
+    retired = await _retired(broker, [me, *others])
     queues = _write_queues(others | {me: topic}, retired)
     queues |= {other: count for other, count in planned.items() if other != me}
     stored = [layouts.layout_of(one) for one in groups.values()]
@@ -83,10 +86,11 @@ async def _try_switch(
     marks = {0, layout_mark(queues), layout_mark(_write_queues(groups, retired))}
     if any(one.phase is Phase.PUBLISHED and one.mark not in marks for one in stored):
         raise layouts.being_changed(name)
-    # Check before the pause too, so that most refusals disturb no producer.
-    found = await asyncio.gather(*(_unfinished_at(broker, other, name) for other in others))
-    _refuse_unfinished(name, (known and unfinished_for(broker, known)) or max(found, default=""))
-    if not (topic.is_lite or (known and known.is_lite)):
+    if known and not queues.get(me):  # closing moves no name of groups that it has never joined
+        groups = {g: one for g, one in groups.items() if not _keeps(one, queues, without=me)}
+        groups[me] = known
+    _refuse_unfinished(name, await unfinished_in(broker, groups))
+    if not (topic.is_lite or (known and (known.is_lite or not queues.get(me)))):
         raise PeerError(
             ResponseCode.INVALID_PARAMETER,
             f"{name} is a lite topic at other broker groups, and its subscribers could not read it"
@@ -96,6 +100,55 @@ async def _try_switch(
     return queues
 
 
+def _keeps(topic: TopicConfig, queues: Mapping[str, int], without: str) -> bool:
+    layout = layouts.layout_of(topic)
+    return layout.mark == layout_mark(queues) and without not in layout.queues
+
+
+async def adopt_route(
+    broker: RequestContext, name: str, layout: TopicLayout, routed: dict[str, int]
+) -> None:
+    """Replace a lite topic's settled layout by the write queues of its route.
+
+    The settings of the layout's groups were checked when they changed. Any other group has got the
+    topic without finding these, so it joins only when the messages are finished.
+
+    Raises:
+        PeerError: sends by this route could reorder names.
+    """
+    if (known := broker.metadata.topics.get(name)) is None:
+        return
+    me, mark = broker.config.broker_name, layout_mark(routed)
+    others, failures = await _other_groups(broker, known)
+    _refuse_failures(name, {other: text for other, text in failures.items() if other in routed})
+    groups = others | {me: known}
+    queues = _write_queues(groups, await _retired(broker, groups))
+    if layout_mark(queues) != mark:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"the route of the lite topic {name} differs from its settings, and would move names."
+            " If that lasts, undo wipeWritePerm or brokerPermission",
+        )
+    joining = sorted(g for g, count in queues.items() if count and g not in {me, *layout.queues})
+    if not joining:
+        adopted = replace(layout, queues=queues, mark=mark)
+        await broker.layouts.stored.replace_layout(name, layout, adopted)
+        return
+    behind = {g: one for g, one in groups.items() if g == me or layouts.layout_of(one).mark != mark}
+    if not all(groups[group].is_lite for group in joining):
+        problem = "has another type there. Add message.type=LITE"
+    elif await unfinished_in(broker, behind):
+        problem = "messages are unfinished. Let the consumers finish"
+    else:
+        await _pause_and_resume(broker, name, behind, queues)
+        return
+    raise PeerError(
+        ResponseCode.INVALID_PARAMETER,
+        f"the lite topic {name} of {me} was also created at {', '.join(joining)}, and {problem},"
+        " or close the newer one: mqadmin updateTopicPerm -b ADDRESS -p 4",
+    )
+
+
 def _write_queues(groups: Mapping[str, TopicConfig], retired: set[str]) -> dict[str, int]:
     """Return the layout of these settings. A topic's only group keeps it while it is closed."""
     return {
@@ -103,6 +156,10 @@ def _write_queues(groups: Mapping[str, TopicConfig], retired: set[str]) -> dict[
         for name, topic in groups.items()
         if name not in retired
     }
+
+
+async def _retired(broker: RequestContext, names: Iterable[str]) -> set[str]:
+    return {name for name in names if await _is_retired(broker, name)}
 
 
 async def _is_retired(broker: RequestContext, name: str) -> bool:
@@ -139,14 +196,18 @@ async def _affected_groups(
     # Closing or opening a topic's only group moves no name.
     if not (is_resized or is_planned or (is_changed and (others or failures))):
         return None
+    _refuse_failures(topic.topic_name, failures)
+    return others
+
+
+def _refuse_failures(topic: str, failures: Mapping[str, str]) -> None:
     if failures:
         other = min(failures)
         raise PeerError(
             ResponseCode.INVALID_PARAMETER,
-            f"{other} may have unfinished messages of the lite topic {topic.topic_name}:"
+            f"{other} may have unfinished messages of the lite topic {topic}:"
             f" {failures[other]}. Change the topic's queues when that broker group responds",
         )
-    return others
 
 
 async def _pause_and_resume(
@@ -175,8 +236,9 @@ async def _pause_and_resume(
         for name in rest:
             asked.append(name)  # a pause that fails may be stored
             _refuse_unfinished(topic, await pause(name))
+        is_used = any([await has_had_messages(broker, *group) for group in groups.items()])
         refuse_stalled()
-        resume.queues = queues
+        resume.queues, resume.is_strict = queues, is_used
     finally:
         await asyncio.gather(*(_repeat_step(broker, name, resume) for name in asked))
         with suppress(PeerError):  # its pause ends when the layout settles
@@ -208,8 +270,8 @@ async def apply_step(broker: RequestContext, step: LayoutChange) -> str:
     """Pause or resume the keyed sends at this group; a pause returns `unfinished_for`."""
     if step.phase is Phase.FENCED:
         ends = await broker.layouts.stored.pause(step.topic, step.queues)
-        return _unfinished_before(broker, step.topic, ends)
-    await broker.layouts.stored.resume(step.topic, step.queues)
+        return unfinished_before(broker, step.topic, ends)
+    await broker.layouts.stored.resume(step)
     return ""
 
 
@@ -231,6 +293,8 @@ async def _other_groups(
         route = await others.route(topic.topic_name)
         names.update((one.broker_name for one in route.queue_datas), route.lmq_absent or ())
     except PeerError as e:
+        if e.code == ResponseCode.INVALID_PARAMETER:  # all its groups are down
+            raise
         if topic.is_lite and others.has_name_servers and e.code != ResponseCode.TOPIC_NOT_EXIST:
             raise PeerError(
                 ResponseCode.INVALID_PARAMETER,
@@ -251,33 +315,3 @@ async def _other_groups(
 
     await asyncio.gather(*map(ask, names - {broker.config.broker_name}))
     return found, failures
-
-
-async def _unfinished_at(broker: RequestContext, other: str, topic: str) -> str:
-    """Return `unfinished_for` of another group; at a leader of 0.4.0, every message counts."""
-    command = request(RequestCode.GET_TOPIC_STATS_INFO, TopicRequest(topic=topic).to_ext())
-    answer = await broker.layouts.others.ask(other, command)
-    if (group := answer.field(UNFINISHED_FOR)) is not None:
-        return group
-    queues = TopicStatsTable.decode(answer.body).offset_table.values()
-    return ANY_GROUP if any(one.max_offset > one.min_offset for one in queues) else ""
-
-
-def unfinished_for(broker: RequestContext, topic: TopicConfig) -> str:
-    """Return the value of `UNFINISHED_FOR`."""
-    name, ids = topic.topic_name, range(max(topic.read_queue_nums, topic.write_queue_nums))
-    return _unfinished_before(broker, name, [broker.reader.max_offset(name, i) for i in ids])
-
-
-def _unfinished_before(broker: RequestContext, name: str, queue_ends: Sequence[int]) -> str:
-    first = broker.reader.known_first_offset
-    ends = {i: end for i, end in enumerate(queue_ends) if end > first(name, i)}
-    found = ANY_GROUP if ends else ""
-    for group, settings in broker.metadata.groups.items() if ends else ():
-        if not (settings.consume_message_orderly or settings.attributes):
-            continue
-        if (offsets := broker.node.query_offsets(group, name)) or settings.lite_topic == name:
-            if any(offsets.get(queue_id, 0) < end for queue_id, end in ends.items()):
-                return group
-            found = ""
-    return found

@@ -37,7 +37,8 @@ from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from ledgermq.remoting.names import PERM_INHERIT, PERM_RW
 
-from .lite_queues import switch_queues, unfinished_for
+from .lite_backlog import unfinished_for
+from .lite_queues import switch_queues
 from .setting_lists import put_several
 
 _FILTER_TYPES = frozenset({"SINGLE_TAG", "MULTI_TAG"})

@@ -11,8 +11,10 @@ from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.keys.rows import Row
 from ledgermq.broker.delivery.keys.table import KeyTable
 from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.state.layouts import layout_of
 from ledgermq.remoting.bodies.lite import NameStart
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.key_queues import queue_of_key
 
 from .key_reads import place_of
 
@@ -25,16 +27,23 @@ _SCAN_COUNT, _MATCH_COUNT = 512, 16
 _Messages = list[tuple[int, int]]
 
 
-async def move_name(broker: RequestContext, group: str, name: str, start: NameStart) -> None:
+async def move_name(broker: RequestContext, group: str, name: str, start: NameStart | None) -> None:
     """Move a paused name in every queue of the group's topic, and wait for the commit.
 
+    Args:
+        start: None: the first message that can be repeated in order.
+
     Raises:
-        PeerError: the offset is beyond the name's end, or the group has no room for rows.
+        PeerError: the offset is beyond the name's end, the start is before a change that gave the
+            name another queue, or the group has no room for rows.
     """
     topic = broker.metadata.topics[broker.metadata.groups[group].lite_topic]
-    for queue_id in range(topic.read_queue_nums):
-        queue = GroupQueue(group, topic.topic_name, queue_id)
-        await _Move(broker, queue, name).run(start)
+    layout, me = layout_of(topic), broker.config.broker_name
+    present = queue_of_key(name, layout.queues)
+    # The present queue comes last, so that a refusal leaves it unchanged.
+    for queue_id in sorted(range(topic.read_queue_nums), key=lambda i: (me, i) == present):
+        left_ms = layout.settles_ms if layout.number and present != (me, queue_id) else 0
+        await _Move(broker, GroupQueue(group, topic.topic_name, queue_id), name).run(start, left_ms)
 
 
 class _Move:
@@ -47,10 +56,20 @@ class _Move:
         self._place = place_of(broker, queue)
         self._expiration_ms = broker.lite.expiration_ms(queue)
 
-    async def run(self, start: NameStart) -> None:
-        """Scan the queue to its end, find the name's messages, and rewrite the row."""
-        end = await self._scan()
+    async def run(self, wanted: NameStart | None, left_ms: int) -> None:
+        """Scan the queue to its end, find the name's messages, and rewrite the row.
+
+        Args:
+            wanted: see `move_name`.
+            left_ms: a change has given the name another queue before this time; else 0.
+        """
+        start, end = wanted or NameStart(), await self._scan()
         found = await self._search(start, end)
+        from_ms = start.value if start.by == "time" else 0
+        if any(from_ms <= stored_ms < left_ms for _, stored_ms in found):
+            if wanted is None:
+                return
+            raise self._has_left(found[-1][1])
         if start.by == "offset" and 0 < len(found) < start.value:
             problem = f"{self._name} has {len(found)} messages, so it has no offset {start.value}"
             raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
@@ -80,6 +99,14 @@ class _Move:
         if not (is_same and broker.popped.is_ready) or self._keys.is_paused(queue):
             raise self._try_again()
         return self._keys.table(queue) or KeyTable(broker.popped.position(queue) or 0)
+
+    def _has_left(self, last_ms: int) -> PeerError:
+        return PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"{self._name} has got another queue of {self._queue.topic}, so this start would"
+            " reorder its messages. Subscribe without a start, at the name's end, or at a time"
+            f" after {last_ms} ms since 1970",
+        )
 
     def _try_again(self) -> PeerError:
         text = f"the leader or the offsets of {self._queue.group} are changing; subscribe again"

@@ -20,7 +20,6 @@ from ledgermq.remoting.bodies.group import (
 from ledgermq.remoting.bodies.lite import (
     MAX_LITE_QUOTA,
     OVER_QUOTA,
-    NameStart,
     Subscribed,
     SubscribeRequest,
 )
@@ -48,7 +47,7 @@ async def subscribe(
         return response(ResponseCode.SUCCESS, body=Subscribed(names={}).encode())
     own = _subscriber(broker, body, group)
     claimed = _claimed(broker, body, group, own)
-    start, names = _moved(broker, body, group, own)
+    start, names = body.start if body.action == "add" else None, _moved(broker, body, group, own)
     # The pause outlasts the change, or a client that loses a name would take it from its new start.
     with broker.lite.paused(own.group, [*names, *claimed]):
         for name in names:
@@ -136,17 +135,17 @@ def _subscriber(
 
 def _moved(
     broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig, own: Subscriber
-) -> tuple[NameStart, Collection[str]]:
-    """Return where names continue after a request, and these names."""
+) -> Collection[str]:
+    """Return the names that continue at another message after a request."""
     names: list[str] = []
     if body.action == "add" and body.start is not None:
-        return body.start, body.names
+        return body.names
     if body.action == "add" and group.is_exclusive and group.is_set(RESET_AT_REPLACEMENT):
         owners = broker.lite.subscribers.of
         names = [n for n in body.names if n not in own.names and owners(own.group, [n])]
     elif body.action == "remove" and group.is_set(RESET_AT_REMOVAL):
         names = [name for name in body.names if name in own.names]
-    return NameStart(), names
+    return names
 
 
 def _apply(

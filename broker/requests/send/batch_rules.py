@@ -93,7 +93,7 @@ class BatchRules:
             return 0, 0
         # The first operands save two calls for most topics.
         is_special = (found.attributes and found.has_priorities) or (
-            found.order and is_closed(self._config, found)
+            (found.order or found.attributes) and is_closed(self._config, found)
         )
         layout = found.stored_layout
         mark = 0 if layout is UNSET else layouts.required_mark(layout)

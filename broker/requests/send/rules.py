@@ -125,12 +125,12 @@ def retired_rejection(broker_name: str, known: Mapping[str, TopicConfig]) -> Rem
 
 
 def is_closed(config: BrokerConfig, topic: TopicConfig) -> bool:
-    """Whether sends to the topic are rejected: it is ordered, and the broker not writable.
+    """Whether sends to the topic are rejected: it is ordered or lite, and the broker not writable.
 
     Other topics accept sends without the write permission, as in upstream: producers stop sending
     when they read the route again. In an ordered topic, late messages would break the order.
     """
-    return topic.order and not config.broker_permission & PERM_WRITE
+    return not config.broker_permission & PERM_WRITE and (topic.order or topic.is_lite)
 
 
 def layout_rejection(
@@ -147,7 +147,8 @@ def layout_rejection(
     offer = LayoutChangedResponse(layout=layout.mark if may_differ else 0)
     return response(
         ResponseCode.SYSTEM_BUSY,
-        f"the queues of topic {header.topic} have changed, and this send could overtake"
+        routes.problem(header.topic)
+        or f"the queues of topic {header.topic} have changed, and this send could overtake"
         " messages with the same key; retry it for up to 35 s",
         offer.to_ext(),
     )

@@ -28,7 +28,7 @@ _VALUE = click.option("-v", "--value", required=True, help="Value.")
 async def _change_perm(common: CommonOptions, broker_name: str, *, wipe: bool) -> None:
     broker_name, verb = broker_name.strip(), "wipe" if wipe else "add"
     async with common.session() as session:
-        counts = await set_writable(session, broker_name, writable=not wipe)
+        counts = await set_writable(session, broker_name, writable=not wipe, warn=output.warn)
     if common.as_json:
         output.show_json(counts)
         return

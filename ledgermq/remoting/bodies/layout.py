@@ -85,8 +85,8 @@ class LayoutChange(Body):
 
     Number 0 requests the layout, after adding the broker groups in `queues` without a cut.
     With FENCED it pauses the keyed sends of a lite topic instead, if its layout still has `queues`.
-    With PUBLISHED it resumes them with `queues`, or with the previous ones. 0.4.0 ignores the phase
-    of number 0.
+    With PUBLISHED it resumes them with `queues`, or with the previous ones; `is_strict` then says
+    that the topic has had messages. 0.4.0 ignores the phase of number 0.
 
     Attributes:
         queues, is_strict: see `TopicLayout`.

@@ -22,6 +22,10 @@ OVER_QUOTA: Final = "too many subscriptions"
 # messages, `ANY_GROUP` if no group reads its messages yet, or "".
 UNFINISHED_FOR: Final = "lmqUnfinishedFor"
 ANY_GROUP: Final = "*"
+# Field of a name server's response 17 to 105: the broker groups that have left with this lite
+# topic, separated by spaces.
+LEFT_WITH: Final = "lmqLeftWith"
+LEFT_NEXT_STEP: Final = "Start them. If they are gone for good, run mqadmin deleteTopic"
 MAX_LITE_QUOTA: Final = 20_000
 # The size of a request with so many names of 64 characters, in JSON or for gRPC.
 MAX_LIST_BYTES: Final = 3 << 19

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, Producer
+from ledgermq import Admin, BrokerRefused, NoLeader, Producer, TopicNotFound
+from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.layout import store
 from ledgermq.broker.requests.admin import lite_queues
@@ -23,7 +24,7 @@ from tests.support import free_ports, until
 from tests.support.brokers import GROUP, Brokers
 from tests.support.requests import group_request, send_request, topic_request
 
-from .test_lite_topics import Chat, opened
+from .test_lite_topics import Chat, opened, takes
 from .test_names_converge import EXCLUSIVE, routed, second_group
 
 pytestmark = pytest.mark.thorough
@@ -104,7 +105,7 @@ async def test_a_new_group_ends_the_old_route_also_after_a_deletion(tmp_path, mo
 
 
 async def test_a_send_after_the_first_check_prevents_the_change(tmp_path, monkeypatch):
-    check = lite_queues._unfinished_at
+    check = lite_queues.unfinished_in
 
     async def check_then_send(*args) -> str:
         found = await check(*args)
@@ -112,7 +113,7 @@ async def test_a_send_after_the_first_check_prevents_the_change(tmp_path, monkey
         return found
 
     async with running(tmp_path) as (chat, other, old):
-        monkeypatch.setattr(lite_queues, "_unfinished_at", check_then_send)
+        monkeypatch.setattr(lite_queues, "unfinished_in", check_then_send)
         assert "would overtake" in (await chat.ask(topic_request("T", 3), 29)).remark
         await uses_the_route(old, 4)
 
@@ -229,3 +230,116 @@ async def test_only_a_lite_topic_needs_a_name_server(tmp_path):
         refused = await Keys(group).ask(topic_request("T", 2, attributes=LITE), 29)
         assert "no name server responds" in refused.remark
         await Keys(group).ask(topic_request("U", 2))
+
+
+async def test_a_change_rejects_sends_without_a_mark_until_it_is_settled(tmp_path, monkeypatch):
+    async with running(tmp_path) as (chat, other, old):
+        classic = send_request("T", b"x", 0)
+        await other.ask(topic_request("T", 3))
+        for group in (chat, other):
+            await group.ask(classic, 2)
+        await old.send("T", "without a name")
+        monkeypatch.setattr(store, "SETTLE_MS", 0)
+        stored = (await chat.group.leader()).requests.layouts.stored
+        await until(lambda: stored.get("T").phase is Phase.SETTLED)
+        await chat.ask(classic)
+
+
+@pytest.mark.parametrize(("command", "perm", "total"), [("wipe", 6, 4), ("add", 4, 2)])
+async def test_the_write_permission_of_a_group_moves_no_name(tmp_path, command, perm, total):
+    async with running(tmp_path) as (chat, other, old):
+        await other.ask(topic_request("T", 2, perm))
+        done = await mqadmin(f"{command}WritePerm", "-n", chat.where, "-b", "Z")
+        assert (done.code, "keeps its permission for the lite topic T" in done.err) == (0, True)
+        await uses_the_route(old, total)
+
+
+async def test_a_route_that_an_older_name_server_has_wiped_is_rejected(tmp_path, monkeypatch):
+    monkeypatch.setattr(store, "SETTLE_MS", 0)
+    async with running(tmp_path) as (chat, _, old):
+        table = chat.group.name_servers[0].server.table
+        route = table.route
+
+        def wiped(topic: str):
+            table.wipe_write_perm("Z")
+            return route(topic)
+
+        with monkeypatch.context() as older:
+            older.setattr(table, "spread_lite_topics", lambda _: set())
+            older.setattr(table, "route", wiped)
+            await routed(chat, old)
+            with pytest.raises(NoLeader, match="undo wipeWritePerm"):
+                await queues_of(old)
+            table.add_write_perm("Z")
+        await uses_the_route(old, 4)
+
+
+async def test_a_closed_group_keeps_its_names_and_rejects_them(tmp_path):
+    async with running(tmp_path) as (chat, other, old):
+        before, table = await queues_of(old), chat.group.name_servers[0].server.table
+        await other.ask(request(RequestCode.UPDATE_BROKER_CONFIG, body=b"brokerPermission=4"))
+        await until(lambda: not table.route("Z").queue_datas[0].perm & 2)
+        await routed(chat, old)
+        for n, queue in enumerate(before[:12]):
+            if queue.broker_name == GROUP:
+                assert (await old.send("T", "x", key=f"session-{n}")).queue == queue
+            else:
+                with pytest.raises(BrokerRefused, match="brokerPermission is 4"):
+                    await old.send("T", "x", key=f"session-{n}")
+
+
+async def stop_first(chat: Chat) -> None:
+    await chat.group.stop()
+    await until(lambda: not chat.group.name_servers[0].server.table.route("T"))
+
+
+async def test_no_group_gets_the_topic_while_all_its_groups_are_down(tmp_path):
+    async with running(tmp_path, has_topic=False) as (chat, other, _):
+        await stop_first(chat)
+        for attributes in (LITE, ""):
+            refused = await other.ask(topic_request("T", 2, attributes=attributes), 29)
+            assert f"are down: {GROUP}" in refused.remark
+        async with Producer("new", chat.where) as new, Admin(chat.where) as admin:
+            with pytest.raises(TopicNotFound, match="are down"):
+                await queues_of(new)
+            await admin.delete_topic("T")
+        await other.ask(topic_request("T", 2, attributes=LITE))
+
+
+@pytest.mark.parametrize(("attributes", "total"), [(LITE, 4), (LITE, 2), ("", 2)])
+async def test_a_topic_that_was_created_twice_joins_only_when_finished(tmp_path, attributes, total):
+    async with running(tmp_path, has_topic=False) as (chat, other, old):
+        await queues_of(old)
+        await stop_first(chat)
+        chat.group.name_servers[0].server.table.delete_topic("T")  # as after its restart
+        await other.ask(topic_request("T", 2, attributes=attributes))
+        await chat.group.start()
+        await routed(chat, old)
+        route = old._instance.routes.cached("T")
+        names = {route.queue_of(name).broker_name: name for name in "abcdefgh"}
+        for group in (GROUP, "Z") if attributes else (GROUP,):
+            with pytest.raises(NoLeader, match="was also created at"):
+                await old.send("T", "x", key=names[group])
+        await (finish(chat) if total == 4 else other.ask(topic_request("T", 2, perm=4)))
+        await uses_the_route(old, total)
+
+
+async def test_a_name_with_another_queue_cannot_start_before_the_change(tmp_path):
+    async with running(tmp_path) as (chat, other, old), chat.consumer() as consumer:
+        before = await queues_of(old)
+        await finish(chat)
+        await other.ask(topic_request("T", 5))
+        since_ms = wall_ms()
+        after = await queues_of(old)
+        stayed, moved = (
+            next(f"session-{n}" for n in range(40) if (before[n] == after[n]) is is_same)
+            for is_same in (True, False)
+        )
+        for start in ({"start": "earliest"}, {"offset": 1}, {"last": 2}, {"start": 1}):
+            with pytest.raises(BrokerRefused, match="has got another queue"):
+                await consumer.subscribe(moved, **start)
+        await consumer.subscribe(moved, start=since_ms)
+        await takes(consumer, "x")
+        await consumer.subscribe(moved, start="latest")
+        await consumer.subscribe(stayed, start="earliest")
+        await takes(consumer, "x x x")

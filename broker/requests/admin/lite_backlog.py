@@ -1,0 +1,67 @@
+"""Finds the unfinished messages of a lite topic, at this broker group and at others."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.remoting.bodies.lite import ANY_GROUP, UNFINISHED_FOR
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.stats import TopicStatsTable
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.headers.topic import TopicRequest
+
+
+async def unfinished_in(broker: RequestContext, groups: Mapping[str, TopicConfig]) -> str:
+    """Return `unfinished_for` of any group, so that most refusals need no pause."""
+    others = dict(groups)
+    own = others.pop(broker.config.broker_name, None)
+    asked = (_unfinished_at(broker, name, topic.topic_name) for name, topic in others.items())
+    return (own and unfinished_for(broker, own)) or max(await asyncio.gather(*asked), default="")
+
+
+async def has_had_messages(broker: RequestContext, name: str, topic: TopicConfig) -> bool:
+    """Whether a broker group has ever stored a message of the topic."""
+    if name == broker.config.broker_name:
+        return any(_ends(broker, topic))
+    answer = await _stats_at(broker, name, topic.topic_name)
+    return any(one.max_offset for one in TopicStatsTable.decode(answer.body).offset_table.values())
+
+
+async def _stats_at(broker: RequestContext, other: str, topic: str) -> RemotingCommand:
+    command = request(RequestCode.GET_TOPIC_STATS_INFO, TopicRequest(topic=topic).to_ext())
+    return await broker.layouts.others.ask(other, command)
+
+
+async def _unfinished_at(broker: RequestContext, other: str, topic: str) -> str:
+    """Return `unfinished_for` of another group; at a leader of 0.4.0, every message counts."""
+    answer = await _stats_at(broker, other, topic)
+    if (group := answer.field(UNFINISHED_FOR)) is not None:
+        return group
+    queues = TopicStatsTable.decode(answer.body).offset_table.values()
+    return ANY_GROUP if any(one.max_offset > one.min_offset for one in queues) else ""
+
+
+def unfinished_for(broker: RequestContext, topic: TopicConfig) -> str:
+    """Return the value of `UNFINISHED_FOR`."""
+    return unfinished_before(broker, topic.topic_name, _ends(broker, topic))
+
+
+def _ends(broker: RequestContext, topic: TopicConfig) -> list[int]:
+    ids = range(max(topic.read_queue_nums, topic.write_queue_nums))
+    return [broker.reader.max_offset(topic.topic_name, i) for i in ids]
+
+
+def unfinished_before(broker: RequestContext, name: str, queue_ends: Sequence[int]) -> str:
+    """Return `unfinished_for` of the messages before these offsets."""
+    first = broker.reader.known_first_offset
+    ends = {i: end for i, end in enumerate(queue_ends) if end > first(name, i)}
+    found = ANY_GROUP if ends else ""
+    for group, settings in broker.metadata.groups.items() if ends else ():
+        if not (settings.consume_message_orderly or settings.attributes):
+            continue
+        if (offsets := broker.node.query_offsets(group, name)) or settings.lite_topic == name:
+            if any(offsets.get(queue_id, 0) < end for queue_id, end in ends.items()):
+                return group
+            found = ""
+    return found
