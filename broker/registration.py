@@ -105,6 +105,8 @@ class Registrar:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._departures = Tasks()
         self._once = LogOnce(log)
+        # Why each name server was last unusable although it responded.
+        self._refusals: dict[str, str] = {}
         # The id with which this node is registered at each name server.
         self._registered: dict[str, int] = {}
         # Whether each name server's routes had the group address at the last registration.
@@ -200,6 +202,7 @@ class Registrar:
     async def _leave(self, server: str, task: asyncio.Task[None]) -> None:
         """Unregister at a name server that the configuration does not have."""
         await cancel_all(task)
+        self._refusals.pop(server, None)
         self._once.reset(server.__eq__)
         # Also without a response to the last registration, which may have arrived.
         broker_id = self._registered.pop(server, self._engine.broker_id())
@@ -240,7 +243,7 @@ class Registrar:
     async def _register(self, server: str, due: DueTopics) -> bool:
         records, store = self._metadata.replaced, await self._sides.store_for(server)
         if self._engine.broker_id() is not None and (why := await self._sides.obstacle(server)):
-            self._failed(server, why)
+            self._refused(server, why)
             return False
         broker_id = self._engine.broker_id()
         if broker_id is None:
@@ -255,7 +258,7 @@ class Registrar:
         try:
             connection = await self._client.connect(server, timeout_ms)
             if self._is_unreachable_from(connection.remote):
-                self._failed(server, _only_here(self.address))
+                self._refused(server, _only_here(self.address))
                 return False
             command = await self._request(
                 server, broker_id, store, due, takes_parts=due.parts_on is connection
@@ -283,17 +286,17 @@ class Registrar:
     ) -> bool:
         """Process the response to a registration; return False if it must be repeated soon."""
         if reply.code != ResponseCode.SUCCESS:
-            self._failed(server, reply.remark or f"code {reply.code}")
+            self._refused(server, reply.remark or f"code {reply.code}")
             return False
         master = RegisterBrokerResponse.of(reply)
         if master.lmq_is_former:
             self._sides.rejected(server, master)
             self._engine.fence_if_replaced(replaced_in(master), f"the name server {server}")
-            self._failed(server, reply.remark or "it takes this node for a former one")
+            self._refused(server, reply.remark or "it takes this node for a former one")
             return False
         if reply.remark:
             # The name server lists another leader: of a later term, or of another group.
-            self._failed(
+            self._refused(
                 server,
                 f"{reply.remark}. If that is another group, give each group its own brokerName",
             )
@@ -306,6 +309,7 @@ class Registrar:
             self.on_master(master.master_addr, master.ha_server_addr)
         if server in self._once.logged_ms:
             self._once.reset(server.__eq__)
+            self._refusals.pop(server, None)
             log.info("registered at name server %s again", server)
         return True
 
@@ -315,6 +319,13 @@ class Registrar:
             return False  # always obeyed, for example for a published port of a container
         own, far = split_address(self.address), split_address(server)
         return bool(own and far and is_loopback(own[0]) and not has_ip(far[0]))
+
+    def _refused(self, server: str, reason: str) -> None:
+        """Log each new reason, so that a temporary one does not hide a lasting one."""
+        if self._refusals.get(server) != reason:
+            self._refusals[server] = reason
+            self._once.forget(server)
+        self._failed(server, reason)
 
     def _failed(self, server: str, reason: str) -> None:
         self._once.warning("cannot register at name server %s: %s", server, reason, key=server)

@@ -219,6 +219,18 @@ async def test_unavailable_name_server_delays_no_other_and_is_retried(
         await alive.stop()
 
 
+async def test_each_new_refusal_is_logged(tmp_path: Path, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(registration, "_RETRY_S", 0.02)
+    reasons, registry = iter(["not yet"] * 3), ProcessorRegistry()
+    registry.add(RequestCode.REGISTER_BROKER, lambda *_: response(1, next(reasons, "never")))
+    server = RemotingServer(registry, host=HOST)
+    [port] = await server.start([0])
+    async with Brokers(tmp_path, namesrv_addr=(f"{HOST}:{port}",)):
+        await until(lambda: f"{port}: never" in caplog.text)
+    await server.close()
+    assert caplog.text.count("cannot register") == 2
+
+
 async def test_registers_at_once_at_a_restarted_name_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
