@@ -82,10 +82,10 @@ class Cuts:
         self._group.operations["layouts changed"] += 1
 
     async def _pause(self, replica: "GroupEngine", topic: str, layout: TopicLayout) -> None:
-        """Pause and resume a topic, as the refused change of a lite topic does."""
+        """Pause and resume a topic, as the change of a lite topic does; some of these count."""
         stored = layout_store(self._group, replica.node)
         await stored.pause(topic, layout.queues)
-        await stored.resume(topic, {})
+        await stored.resume(LayoutChange(topic=topic, is_strict=bool(layout.number % 2)))
         self._group.operations["topics paused"] += 1
 
     def _check_cut(self, replica: "GroupEngine", key: _CutKey, cut: Cut) -> None:
