@@ -99,7 +99,8 @@ class LayoutStore:
         name = settings.topic_name
         deleted_ms = self._deleted_ms.get(name)
         is_again = deleted_ms is not None and mono_ms() - deleted_ms < _OLD_ROUTES_MS
-        is_new_lite = settings.is_lite and name not in self._node.metadata.topics
+        known = self._node.metadata.topics.get(name)
+        is_new_lite = settings.is_lite and (known is None or known.is_restoring)
         # Even a single group must then reject the keys that were placed by another route.
         needs_mark = (is_again or settings.is_lite) and not self.get(name)
         try:

@@ -70,7 +70,7 @@ async def would_reorder(session: Session, topic: str, queues: Mapping[str, int])
         return False  # the topic is new, or a server fails; then the change reports that itself
     if not is_lite:
         return is_moved and await _holds_messages(session, topic)
-    await _check_finished(session, topic, route)
+    await _check_finished(session, topic, route, closes_one=list(queues.values()) == [0])
     return False
 
 
@@ -84,8 +84,13 @@ async def _is_lite(
     return known is not None and known.is_lite
 
 
-async def _check_finished(session: Session, topic: str, route: TopicRouteData) -> None:
-    """Ask all broker groups of a lite topic: a change at one moves the names of the others."""
+async def _check_finished(
+    session: Session, topic: str, route: TopicRouteData, *, closes_one: bool
+) -> None:
+    """Ask all broker groups of a lite topic: a change at one moves the names of the others.
+
+    If the change `closes_one` group, its leader decides: it may never have joined the others.
+    """
     if route.lmq_absent:
         down = ", ".join(sorted(route.lmq_absent))
         problem = f"{down} is down, and may have unfinished messages of the lite topic {topic}"
@@ -94,8 +99,8 @@ async def _check_finished(session: Session, topic: str, route: TopicRouteData) -
     for address in (await session.leaders_of(topic)).values():
         group = (await session.call_broker(address, code, header)).field(UNFINISHED_FOR)
         if group is None and await _holds_messages(session, topic):  # a leader of 0.4.0
-            group = ANY_GROUP
-        if group:
+            raise AdminError(*reorder_problem(topic, ANY_GROUP))
+        if group and not closes_one:
             raise AdminError(*reorder_problem(topic, group))
 
 

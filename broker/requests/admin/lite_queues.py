@@ -19,6 +19,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import layouts
+from ledgermq.broker.state.topics import being_restored
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout, layout_mark
 from ledgermq.remoting.bodies.lite import UNFINISHED_FOR, reorder_problem
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
@@ -89,6 +90,10 @@ async def _try_switch(
     if known and not queues.get(me):  # closing moves no name of groups that it has never joined
         groups = {g: one for g, one in groups.items() if not _keeps(one, queues, without=me)}
         groups[me] = known
+        if not (known.is_lite or topic.is_lite) and len(groups) == 1:
+            # No subscriber reads this group's messages, so it only ends the old route.
+            await apply_step(broker, LayoutChange(topic=name, phase=Phase.PUBLISHED, queues=queues))
+            return queues
     _refuse_unfinished(name, await unfinished_in(broker, groups))
     if not (topic.is_lite or (known and (known.is_lite or not queues.get(me)))):
         raise PeerError(
@@ -121,6 +126,8 @@ async def adopt_route(
     me, mark = broker.config.broker_name, layout_mark(routed)
     others, failures = await _other_groups(broker, known)
     _refuse_failures(name, {other: text for other, text in failures.items() if other in routed})
+    if any(one.is_restoring for one in others.values()):
+        raise being_restored(name, ResponseCode.INVALID_PARAMETER)
     groups = others | {me: known}
     queues = _write_queues(groups, await _retired(broker, groups))
     if layout_mark(queues) != mark:
@@ -145,7 +152,7 @@ async def adopt_route(
     raise PeerError(
         ResponseCode.INVALID_PARAMETER,
         f"the lite topic {name} of {me} was also created at {', '.join(joining)}, and {problem},"
-        " or close the newer one: mqadmin updateTopicPerm -b ADDRESS -p 4",
+        f" or close the newer one: mqadmin updateTopicPerm -t {name} -b ADDRESS -p 4",
     )
 
 

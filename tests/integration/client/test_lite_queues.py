@@ -12,16 +12,17 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.layout import store
 from ledgermq.broker.requests.admin import lite_queues
+from ledgermq.client.admin.topics import put_topic
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase
-from ledgermq.remoting.bodies.registration import retired_topic
+from ledgermq.remoting.bodies.registration import RESTORING, TopicConfig, retired_topic
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from tests.integration.admin.conftest import mqadmin
+from tests.integration.admin.conftest import Result, mqadmin
 from tests.integration.broker.delivery.test_keys import Keys
 from tests.integration.proxy import test_lite as grpc
 from tests.support import free_ports, until
-from tests.support.brokers import GROUP, Brokers
+from tests.support.brokers import CLUSTER, GROUP, Brokers
 from tests.support.requests import group_request, send_request, topic_request
 
 from .test_lite_topics import Chat, opened, takes
@@ -51,6 +52,16 @@ async def queues_of(producer: Producer) -> list[MessageQueue]:
 async def finish(chat: Chat, group: str = "CG") -> None:
     skipped = await mqadmin("skipAccumulatedMessage", "-n", chat.where, "-t", "T", "-g", group)
     assert skipped.code == 0, skipped.err
+
+
+def address_of(chat: Chat, name: str) -> str:
+    groups = chat.group.name_servers[0].server.table.route(CLUSTER).broker_datas
+    return next(one.leader for one in groups if one.broker_name == name)
+
+
+async def close_second(chat: Chat) -> Result:
+    options = ("-n", chat.where, "-b", address_of(chat, "Z"), "-t", "T", "-p", "4")
+    return await mqadmin("updateTopicPerm", *options)
 
 
 async def uses_the_route(producer: Producer, count: int) -> None:
@@ -320,8 +331,43 @@ async def test_a_topic_that_was_created_twice_joins_only_when_finished(tmp_path,
         for group in (GROUP, "Z") if attributes else (GROUP,):
             with pytest.raises(NoLeader, match="was also created at"):
                 await old.send("T", "x", key=names[group])
-        await (finish(chat) if total == 4 else other.ask(topic_request("T", 2, perm=4)))
+        if not attributes:
+            await other.ask(send_request("T", b"from a classic producer", 0))
+        if total == 4:
+            await finish(chat)
+        else:
+            closed = await close_second(chat)
+            assert closed.code == 0, closed.err
         await uses_the_route(old, total)
+
+
+async def test_mqadmin_cannot_close_a_joined_group_with_unfinished_messages(tmp_path):
+    async with running(tmp_path) as (chat, _, old):
+        await queues_of(old)
+        assert "would overtake" in (await close_second(chat)).err
+        await uses_the_route(old, 4)
+
+
+async def test_a_restored_topic_accepts_only_the_route_of_all_its_groups(tmp_path, monkeypatch):
+    """The requests are those of a `restoreTopic` that is interrupted before its last one."""
+    monkeypatch.setattr(store, "SETTLE_MS", 0)
+    async with running(tmp_path) as (chat, other, old), Admin(chat.where) as admin:
+
+        async def open_at(name: str) -> None:
+            settings = TopicConfig(topic_name="T", read_queue_nums=2, write_queue_nums=2, perm=6)
+            changes, layout = [f"-{RESTORING}", LITE], f"{GROUP}:2;Z:2"
+            await put_topic(admin._session, address_of(chat, name), settings, changes, layout)
+
+        await admin.delete_topic("T")
+        for group in (chat, other):
+            await group.ask(topic_request("T", 2, 0, f"+{RESTORING}={wall_ms()}"))
+        await open_at(GROUP)
+        await chat.send("a1")
+        await routed(chat, old)
+        with pytest.raises(NoLeader, match="restoreTopic"):
+            await queues_of(old)
+        await open_at("Z")
+        await uses_the_route(old, 4)
 
 
 async def test_a_name_with_another_queue_cannot_start_before_the_change(tmp_path):
