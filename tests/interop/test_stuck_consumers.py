@@ -191,12 +191,14 @@ def site(tmp_path_factory: pytest.TempPathFactory, jdk: None) -> Iterator[Site]:
         for group, (topic, *members) in JAVA.items():
             for session, options in zip(jvms, members, strict=False):
                 session.begin(f"faulty,as={group},group={group},topic={topic},{options}")
+            # A cold JVM that starts all consumers at once exceeds their timeout of 3 s.
+            wait_for_members(admin, group, 1 if group == "java-twins" else len(members))
         for language, group in (("java", "grpc-hangs"), ("python", "grpc-fifo")):
             grpc(stack, cluster, language).begin(f"consume,group={group},topic=Orders,pause=9999")
         consumers = [f"{g}:{topic}:{k}" for g, (topic, *kinds) in PYTHON.items() for k in kinds]
         stack.enter_context(python_consumers(cluster, *consumers))
-        for group, (_, *members) in (PYTHON | JAVA).items():
-            wait_for_members(admin, group, 1 if group == "java-twins" else len(members))
+        for group, (_, *members) in PYTHON.items():
+            wait_for_members(admin, group, len(members))
         for group in ("grpc-hangs", "grpc-fifo"):
             wait_for_members(admin, group)
         send_orders(admin, producer, "Cut", 8)
