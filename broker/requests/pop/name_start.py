@@ -104,8 +104,8 @@ class _Move:
         return PeerError(
             ResponseCode.INVALID_PARAMETER,
             f"{self._name} has got another queue of {self._queue.topic}, so this start would"
-            " reorder its messages. Subscribe without a start, at the name's end, or at a time"
-            f" after {last_ms} ms since 1970",
+            " reorder its messages. Another broker group may have moved it already: subscribe"
+            f" again at a time after {last_ms} ms since 1970, or at the name's end",
         )
 
     def _try_again(self) -> PeerError:
