@@ -541,7 +541,8 @@ class GroupEngine(Engine):
         self._restore_members()
         self._check_progress_later()
         if self.index is not None:
-            reset = self._reset_index(self.index, self.dispatcher.end_pos)
+            # The leader also sends the entries before the snapshot.
+            reset = self._reset_index(self.index, self.new_feed().begin_pos)
             self._index_reset = asyncio.get_running_loop().create_task(reset)
 
     def _restore_members(self) -> None:

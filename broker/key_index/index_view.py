@@ -207,9 +207,10 @@ class IndexView:
 
     async def reset(self, begin_pos: int) -> None:
         """Clear the index, because the log was replaced and begins at `begin_pos`."""
+        self._target = begin_pos  # before the waits, in which new records may become visible
         await self._stop_task()
         await self.index.clear(begin_pos)
-        self.position = self._target = begin_pos
+        self.position = begin_pos
         self._start_task()
 
     async def close(self) -> None:

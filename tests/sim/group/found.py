@@ -100,4 +100,5 @@ BEFORE_SWITCHES = [
 FOUND = [
     *BEFORE_SWITCHES,
     Found(0x185, "simulation: the only store that survived a takeover had a damaged entry"),
+    Found(0x15F, "a node that was filled from a snapshot did not index the keys before it"),
 ]
