@@ -97,11 +97,14 @@ async def test_silent_master_does_not_slow_the_others(tmp_path: Path, hosts: Hos
         async with Producer("pg", masters.name_server, timeout=TIMEOUT_S) as producer:
             await longest_send(producer, 20)
             hosts.silence("h1")
-            assert await longest_send(producer, 50) < SOON_S
+            # The send that it may have stored waits for it until the last tenth of its timeout.
+            async with asyncio.timeout(1.5 * SOON_S):
+                sent = [await producer.send("T", b"x", timeout=SOON_S) for _ in range(50)]
+            assert {one.queue.broker_name for one in sent} == {"broker-a"}
             # It is avoided from then on, although the name server still lists it: otherwise half of
             # these sends would take a second each.
             async with asyncio.timeout(TIMEOUT_S):
-                await longest_send(producer, 200)
+                assert await longest_send(producer, 200) < SOON_S
             hosts.restore("h1")
             await until(lambda: _stores_at(producer, "broker-b"), 30, "a send to the master")
 
