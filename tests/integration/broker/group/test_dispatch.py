@@ -468,3 +468,19 @@ async def test_old_entries_are_read_from_disk(
 def test_the_configuration_of_these_tests_is_a_group(tmp_path: Path) -> None:
     config = broker_config(tmp_path, {"n0": ("127.0.0.1", 1)}, "n0")
     assert config.dledger_dir == tmp_path / "dledger-n0"
+
+
+async def test_a_filled_node_finds_the_keys_before_its_snapshot(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(keeper, "_FLUSH_S", 0.01)
+    async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=64 << 10) as group:
+        await group.create_topic("T")
+        leader, name = await group.leader(), (await group.followers())[0].config.dleger_self_id
+        await group.stop(name)
+        for n in range(40):
+            await group.ask(leader, send_request("T", b"x" * 5000, properties=f"KEYS\x01k{n}\x02"))
+        begin = leader.log.ledger.segment_begins()[2][1]
+        leader.node._append_op(LogBegin(begin), lambda _: None)
+        await until(lambda: leader.log.begin.index == begin, what="the log's begin")
+        filled = await group.start(name)
+        await until(lambda: filled.dispatcher.serving and filled.dispatcher.applied > begin)
+        assert (await filled.engine.index.query("T", "k39", 1, 0, 1 << 62)).offsets
