@@ -134,14 +134,15 @@ async def read_in_order(site: Site, topic: str, rounds: int) -> None:
 
 
 @pytest.mark.timeout(600)
-async def test_unread_names_keep_their_queues_through_upgrade_failover_and_rollback(site: Site):
+async def test_unread_names_keep_their_queues_through_upgrade_and_rollback(site: Site) -> None:
+    assert site.launcher is not None
     await asyncio.gather(site.add_group(3), site.add_group(1))
     await create_topics(site)
     async with Producer("chat", site.servers.name_server, timeout=PATIENCE_S) as producer:
         load = Load(producer)
         await load.during(restart_each_node(site, PythonLauncher()))
         for topic in SINGLE + SPREAD:
-            assert "would overtake" in ask(site, "G0", topic_request(topic, 5), 29).remark
+            assert "would overtake" in str(ask(site, "G0", topic_request(topic, 5), 29).remark)
         await load.during(kill_leader(site))
         await load.during(restart_each_node(site, site.launcher))
     await asyncio.gather(*(read_in_order(site, topic, load.rounds) for topic in SINGLE + SPREAD))
