@@ -80,7 +80,8 @@ def slow_link(t: Trouble) -> bool:
     link.bytes_per_s = t.rng.choice((0, 20_000, 200_000))
 
     def restore() -> None:
-        link.low_us, link.high_us = before
+        if not t.over:  # else it could bring back the latency of another fault
+            link.low_us, link.high_us = before
         widen(t.group, a, b)
 
     t.tell(a, f"slow to {b}: {slow_us // MS} ms, {link.bytes_per_s} B/s")

@@ -101,4 +101,5 @@ FOUND = [
     *BEFORE_SWITCHES,
     Found(0x185, "simulation: the only store that survived a takeover had a damaged entry"),
     Found(0x15F, "a node that was filled from a snapshot did not index the keys before it"),
+    Found(0x378, "simulation: a late repair made a healed link slow again"),
 ]
