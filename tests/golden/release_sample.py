@@ -26,7 +26,15 @@ ENDS = ("killed", "stopped")
 # Timers and pops come due after this time, when the node has stopped.
 WAIT_S = 60
 # Feature -> the first release that has it.
-_SINCE = {"members": 1, "pops": 1, "timers": 1, "users": 3, "layouts": 3, "attributes": 3}
+_SINCE = {
+    "members": 1,
+    "pops": 1,
+    "timers": 1,
+    "users": 3,
+    "layouts": 3,
+    "attributes": 3,
+    "keys": 6,
+}
 
 
 def path_of(commit: str) -> Path:
@@ -68,6 +76,8 @@ def _fill(cluster: Cluster, commit: str) -> None:
         _change(cluster, topic_request("Logs", 1, attributes="+reserve.time=7"))
     if has(commit, "layouts"):
         cluster.mqadmin("spreadTopic", "-t", "Orders", "-b", GROUP, "-w", "3", "--ordered", "--yes")
+    if has(commit, "keys"):
+        _fill_keys(cluster)
     if has(commit, "timers"):
         with sync.Producer("shop", cluster.name_server) as producer:
             producer.send("Timers", "timer", deliver_at=int(time.time() + WAIT_S) * 1000)
@@ -77,6 +87,23 @@ def _fill(cluster: Cluster, commit: str) -> None:
             mail.ack(first, third)
     # The leader buffers offsets and acks.
     time.sleep(6)
+
+
+def _fill_keys(cluster: Cluster) -> None:
+    """Leave key a leased and key b finished, in a group by key and in a lite consumer group."""
+    where = cluster.name_server
+    with sync.Admin(where) as admin, sync.Producer("shop", where) as producer:
+        admin.create_topic("Chat", queues=1, attributes={"message.type": "LITE"})
+        for body in ("a1", "b1", "a2", "c1"):
+            producer.send("Chat", body, key=body[0])
+    for consumer in (
+        sync.SimpleConsumer("ledger", "Chat", where, ordered=True, start="earliest"),
+        sync.SimpleConsumer("web", "Chat", where, keys=["a", "b"], exclusive=True),
+    ):
+        with consumer:
+            received = {m.body: m for m in consumer.receive(4, invisible=WAIT_S)}
+            assert b"a1" in received
+            consumer.ack(received[b"b1"])
 
 
 def write(commit: str) -> None:

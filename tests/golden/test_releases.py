@@ -70,6 +70,24 @@ async def check_pops(group: Brokers, app: BrokerApp) -> None:
     assert received == {b"mail 1": 1, b"mail 3": 0}
 
 
+async def check_keys(group: Brokers, app: BrokerApp) -> None:
+    """Both groups had leased a1 and finished b1."""
+    where = await group.name_server()
+    assert app.metadata.groups["web"].is_exclusive
+    for consumer in (
+        SimpleConsumer("ledger", "Chat", where, ordered=True),
+        SimpleConsumer("web", "Chat", where, keys=["a", "b", "c"], exclusive=True),
+    ):
+        received = []
+        async with consumer:
+            while messages := await consumer.receive(timeout=20 * (len(received) < 3)):
+                received += messages
+                await consumer.ack(*messages)
+        received.sort(key=lambda message: message.key)
+        assert [message.body for message in received] == [b"a1", b"a2", b"c1"]
+        assert received[0].reconsume_times == 1
+
+
 async def check_timers(group: Brokers, app: BrokerApp) -> None:
     async def timers() -> int:
         return [message.body for message in await pull_all(group, "Timers")].count(b"timer")
@@ -107,4 +125,5 @@ CHECKS = {
     "users": check_users,
     "layouts": check_layouts,
     "attributes": check_attributes,
+    "keys": check_keys,
 }
