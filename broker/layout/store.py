@@ -146,6 +146,14 @@ class LayoutStore:
         known = self._node.metadata.topics.get(topic)
         return known is not None and known.is_lite
 
+    def names_moved_ms(self, topic: str) -> int:
+        """Return a time since which no lite name has moved without a cut; 0 if none ever has."""
+        layout = self.get(topic)
+        if not (layout and self.is_lite(topic)):
+            return 0
+        last_cut = layout.cuts[-1].number if layout.cuts else 0
+        return layout.settles_ms - SETTLE_MS if layout.number > last_cut else 0
+
     async def replace_layout(self, topic: str, old: TopicLayout, new: TopicLayout) -> None:
         """Replace a topic's layout, unless it has changed since `old` was read."""
         await self.edit_topic(

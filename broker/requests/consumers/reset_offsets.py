@@ -97,10 +97,29 @@ def _holds(broker: RequestContext, last: AnsweredReset) -> bool:
 async def _store(broker: RequestContext, offsets: FlatOffsets) -> None:
     """Set offsets; return when no change of leader can undo it."""
     rows = list(offsets.items())
+    await _refuse_reordering(broker, offsets)
     await broker.layouts.rewind(offsets)
     async with broker.popped.overruled(lambda queue: queue in offsets):
         for at in range(0, len(rows), _STORED_AT_ONCE):
             await broker.node.put_offsets(dict(rows[at : at + _STORED_AT_ONCE]))
+
+
+async def _refuse_reordering(broker: RequestContext, offsets: FlatOffsets) -> None:
+    """Refuse to move an ordered group to before a change of a lite topic's queues."""
+    for (group, topic, queue_id), offset in offsets.items():
+        await budget.pause()
+        settings = broker.metadata.groups.get(group)
+        is_ordered = settings and (settings.is_ordered_by_key or settings.consume_message_orderly)
+        if not (is_ordered and (moved_ms := broker.layouts.stored.names_moved_ms(topic))):
+            continue
+        if offset < await broker.reader.offset_by_time(topic, queue_id, moved_ms, upper=False):
+            raise PeerError(
+                ResponseCode.INVALID_PARAMETER,
+                f"the queues of the lite topic {topic} have changed since that position, so {group}"
+                f" would get a name's messages out of order. Reset it to a time after {moved_ms} ms"
+                " since 1970, or read the earlier messages with an unordered consumer group. Other"
+                " broker groups may have moved it already",
+            )
 
 
 def _members(broker: RequestContext, group: str) -> list[tuple[Connection, Member]]:

@@ -13,6 +13,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.layout import store
 from ledgermq.broker.requests.admin import lite_queues
 from ledgermq.client.admin.topics import put_topic
+from ledgermq.client.errors import AdminError
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase
 from ledgermq.remoting.bodies.registration import RESTORING, TopicConfig, retired_topic
@@ -389,3 +390,23 @@ async def test_a_name_with_another_queue_cannot_start_before_the_change(tmp_path
         await consumer.subscribe(moved, start="latest")
         await consumer.subscribe(stayed, start="earliest")
         await takes(consumer, "x x x")
+
+
+async def test_an_ordered_group_cannot_be_moved_to_before_the_change(tmp_path):
+    async with running(tmp_path) as (chat, other, old), Admin(chat.where) as admin:
+        assert not any((await admin.reset("CG", "T", "earliest")).values())
+        await finish(chat)
+        await other.ask(topic_request("T", 5))
+        since_ms = wall_ms()
+        await queues_of(old)
+        await finish(chat)
+        with pytest.raises(AdminError, match="out of order"):
+            await admin.reset("CG", "T", "earliest")
+        await admin.create_group("audit")
+        assert not any((await admin.reset("audit", "T", "earliest")).values())
+        options = ("-n", chat.where, "-t", "T", "-s", "audit", "-d", "CG")
+        assert "out of order" in (await mqadmin("cloneGroupOffset", *options)).err
+        async with chat.consumer("session-1") as consumer:
+            await takes(consumer, "")
+            await admin.reset("CG", "T", since_ms)
+            await takes(consumer, "x")
