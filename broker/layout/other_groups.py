@@ -1,9 +1,9 @@
 """Sends requests to the leaders of broker groups, which it finds at the name servers."""
 
 from collections.abc import AsyncGenerator, Collection
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
-from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.errors import ConnectError, LedgerMQError, PeerError
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.remoting.bodies.lite import LEFT_NEXT_STEP, LEFT_WITH
@@ -34,17 +34,24 @@ class OtherGroups:
         Raises:
             PeerError: 14 if the leader does not respond, else with the code of its response.
         """
-        address = self._leaders.get(broker_name) or await self._find(broker_name)
         try:
-            answer = await self._client.request(address, command, _TIMEOUT_MS)
+            answer = await self._request_leader(broker_name, command)
         except LedgerMQError as e:
-            code, problem = int(ResponseCode.SERVICE_NOT_AVAILABLE), str(e)
+            code = int(ResponseCode.SERVICE_NOT_AVAILABLE)
+            problem = e.remark if isinstance(e, PeerError) else str(e)
         else:
             if answer.code == ResponseCode.SUCCESS or answer.code in accept:
                 return answer
             code, problem = answer.code, answer.remark or f"code {answer.code}"
         self._leaders.pop(broker_name, None)
         raise PeerError(code, f"request {command.code} to {broker_name} failed: {problem}")
+
+    async def _request_leader(self, broker_name: str, command: RemotingCommand) -> RemotingCommand:
+        """Look the leader up again only for a request that was not sent; some must not repeat."""
+        if known := self._leaders.get(broker_name):
+            with suppress(ConnectError):
+                return await self._client.request(known, command, _TIMEOUT_MS)
+        return await self._client.request(await self._find(broker_name), command, _TIMEOUT_MS)
 
     async def request(
         self, address: str, command: RemotingCommand, timeout_ms: int
@@ -86,7 +93,7 @@ class OtherGroups:
         return set()
 
     async def route(self, topic: str) -> TopicRouteData:
-        """Return a topic's route from the first name server that has one.
+        """Return a topic's route from the first name server that has one; remember its leaders.
 
         Raises:
             PeerError: 29 if only other groups have this lite topic, and they are down; 17 if a name
@@ -97,7 +104,10 @@ class OtherGroups:
         async with aclosing(self._responses(code, ext)) as answers:
             async for answer in answers:
                 if answer.code == ResponseCode.SUCCESS:
-                    return TopicRouteData.decode(answer.body)
+                    route = TopicRouteData.decode(answer.body)
+                    groups = route.broker_datas
+                    self._leaders |= {g.broker_name: g.leader for g in groups if g.leader}
+                    return route
                 if answer.field(LEFT_WITH) not in {None, self._config.broker_name}:
                     down = f"{answer.remark}. {LEFT_NEXT_STEP}"
                 if answer.code == ResponseCode.TOPIC_NOT_EXIST:

@@ -1,6 +1,7 @@
 """Producers keep running while a tool changes a lite topic's queues, one request per group."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -410,3 +411,14 @@ async def test_an_ordered_group_cannot_be_moved_to_before_the_change(tmp_path):
             await takes(consumer, "")
             await admin.reset("CG", "T", since_ms)
             await takes(consumer, "x")
+
+
+async def test_a_change_finds_a_leader_that_has_moved_since_the_last_change(tmp_path):
+    async with running(tmp_path) as (chat, _, old):
+        others = (await chat.group.leader()).requests.layouts.others
+        with socket.create_server(("127.0.0.1", 0)) as frozen:
+            others._leaders["Z"] = f"127.0.0.1:{frozen.getsockname()[1]}"
+            await chat.ask(topic_request("T", 3))
+        await uses_the_route(old, 5)
+        others._leaders["Z"] = f"127.0.0.1:{free_ports(1)[0]}"
+        assert (await others.ask("Z", request(RequestCode.GET_TOPIC_CONFIG, {"topic": "T"}))).body
