@@ -50,7 +50,7 @@ log = get_logger(__name__)
 
 HEARTBEAT_S = 30.0
 ROUTE_REFRESH_S = 30.0
-# Missing and provisional topics are looked up more often, because the application waits for them.
+# Missing, provisional and incomplete routes are looked up more often: the application waits.
 MISSING_REFRESH_S = 1.0
 # A broker that missed a heartbeat does not know this client; repeat the heartbeat soon.
 _HEARTBEAT_RETRY_S = 2.0
@@ -370,7 +370,7 @@ class Instance:
             await asyncio.sleep(MISSING_REFRESH_S)
             known = {r.topic: r for r in self.routes.all()}
             topics = {t for t, r in known.items() if r.provisional}
-            topics |= self._topics - known.keys()
+            topics |= {t for t in self._topics if t not in known or known[t].lacks_group}
             if self.answers_checks and SELF_TEST_TOPIC not in known:
                 topics.add(SELF_TEST_TOPIC)  # every broker has it
             if tick % ticks_per_round == 0 or self.outage.is_failing(self.routes):

@@ -23,6 +23,7 @@ class TopicRoute:
         write_queues: the writable queues, also those of groups without a leader.
         read_queues: the readable queues.
         provisional: True if the topic does not exist yet; the first send creates it.
+        lacks_group: a broker group with write queues is down.
         keyed_queues: the write queues, and those of groups that are down, whose keys must wait.
         mark: identifies these; see `layout_mark`.
         is_spread: they are in several broker groups.
@@ -44,6 +45,7 @@ class TopicRoute:
         self.write_queues = write_queues
         self.read_queues = read_queues
         self.provisional = provisional
+        self.lacks_group = bool(absent)
         self.keyed_queues = tuple(sorted(write_queues + absent)) if absent else write_queues
         self._writable = Counter(queue.broker_name for queue in self.keyed_queues)
         self.mark = layout_mark(self._writable)

@@ -191,3 +191,16 @@ async def test_a_producer_cannot_use_its_route_from_before_a_change(tmp_path, is
             await old._instance._refresh_routes({"T": False})
             assert before != after == await queues_of(old)
             before = after
+
+
+async def test_a_consumer_soon_reads_a_group_that_has_returned(tmp_path: Path) -> None:
+    async with (
+        opened(tmp_path, EXCLUSIVE) as chat,
+        second_group(chat, "Z") as other,
+        chat.consumer("a") as consumer,
+    ):
+        await other.group.stop()
+        await routed(chat, consumer, count=1)
+        await other.group.start()
+        await other.send("a1")
+        assert [message.body for message in await consumer.receive(timeout=10)] == [b"a1"]
