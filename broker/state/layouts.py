@@ -235,7 +235,8 @@ def being_changed(topic: str) -> PeerError:
     """Return the error for the later one of concurrent changes."""
     return PeerError(
         ResponseCode.SYSTEM_BUSY,
-        f"another command is changing the queues of topic {topic}; retry in 35 s",
+        f"another command is changing the queues of topic {topic}; retry in 35 s. If that lasts,"
+        " a broker group cannot store the change, as with a full disk: run mqadmin doctor",
     )
 
 

@@ -149,7 +149,7 @@ def layout_rejection(
         ResponseCode.SYSTEM_BUSY,
         routes.problem(header.topic)
         or f"the queues of topic {header.topic} have changed, and this send could overtake"
-        " messages with the same key; retry it for up to 35 s",
+        " messages with the same key; retry it for up to 35 s, then run mqadmin doctor",
         offer.to_ext(),
     )
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, SimpleConsumer
+from ledgermq import Admin, Producer, SimpleConsumer
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.delivery.keys import leases
 from ledgermq.broker.requests.pop import lite_groups, name_parking, name_start, subscriptions
@@ -316,3 +316,14 @@ async def test_the_example_resumes_a_session_on_another_process(tmp_path: Path) 
             for server in servers:
                 server.terminate()
             assert [(await finish(server))[::2] for server in servers] == [(0, "")] * 2
+
+
+async def test_a_wildcard_group_gets_keys_that_are_no_names(tmp_path: Path) -> None:
+    async with (
+        opened(tmp_path, "+lite.sub.wildcard=true") as chat,
+        Producer("chat", chat.where) as producer,
+        SimpleConsumer("CG", "T", chat.where) as consumer,
+    ):
+        for body, key in {"a": "y" * 65, "b": "user:é", "c": None}.items():
+            await producer.send("T", body, key=key)
+        await takes(consumer, "a b c")
