@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import socket
 import subprocess
 import threading
@@ -108,7 +109,7 @@ def nearly_full(cluster: Cluster, node: Node) -> Iterator[None]:
     """Restart a broker on a small disk, which another file fills."""
     store = node.folder / "store"
     cluster.kill9(node)
-    store.rename(node.folder / "away")
+    shutil.rmtree(store)  # it cannot return: the group fences it once the small one has caught up
     store.mkdir()
     options = ["-t", "tmpfs", "-o", "size=500m", "doctor", str(store)]
     if os.geteuid() or subprocess.run(["mount", *options], check=False).returncode:
@@ -120,8 +121,6 @@ def nearly_full(cluster: Cluster, node: Node) -> Iterator[None]:
     finally:
         cluster.kill9(node)
         subprocess.run(["umount", str(store)], check=True)
-    store.rmdir()
-    (node.folder / "away").rename(store)
     cluster.spawn(node)
 
 

@@ -138,11 +138,12 @@ class Site:
         """Wait until each running name server lists exactly the running nodes, with leaders."""
 
         def problem() -> str:
-            for node in (node for group in self.groups.values() for node in group.nodes):
+            groups = dict(self.groups)  # the event loop may add one while this thread reads them
+            for node in (node for group in groups.values() for node in group.nodes):
                 if node.process and not node.alive and not node.told_to_end:
                     raise ViolationError("progress", f"a node has ended:\n{node.log_tail()}")
             for server in (s for s in self.servers.name_servers if s.alive):
-                for name, group in self.groups.items():
+                for name, group in groups.items():
                     ids = self.servers.broker_ids(name, server)
                     running = {self._listed(node) for node in group.nodes if node.alive}
                     if set(ids.values()) != running or (running and 0 not in ids):
