@@ -66,6 +66,7 @@ class _Process:
             reason = self._log.read_text(errors="replace").strip().rpartition("\n")[2]
             return Ended(self.job, Outcome.NOT_RUN, reason, seconds)
         if code != 0:
+            shutil.copy(self._log, self._log.with_suffix(".failed"))  # the next run replaces it
             return Ended(self.job, Outcome.FAILED, str(self._log), seconds)
         skips = ElementTree.parse(self._report).iter("skipped") if self._report.exists() else ()
         lacks = sorted({s.get("message", "") for s in skips if s.get("type") != "pytest.xfail"})
