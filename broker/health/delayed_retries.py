@@ -3,6 +3,7 @@
 A send-back adds its copy here. A new leader finds the earlier ones in the log, in parts.
 """
 
+import asyncio
 from array import array
 from bisect import bisect_left, insort
 from collections.abc import Iterator
@@ -42,6 +43,8 @@ class DelayedRetries:
         self._often_failed: dict[str, tuple[int, int]] = {}
         self._unread: Iterator[tuple[int, int]] = iter(())
         self._first_part: Iterator[tuple[int, int]] = iter(())
+        # Without it, a reader could return while another still reads the last message.
+        self._reading = asyncio.Lock()
         self.earlier = 0
 
     def lead(self, ready: bool) -> None:
@@ -88,11 +91,12 @@ class DelayedRetries:
         await self._read(islice(self._unread, _READS_AT_ONCE))
 
     async def _read(self, places: Iterator[tuple[int, int]]) -> None:
-        for queue_id, offset in places:
-            found = await read_message(self._reader, SCHEDULE_TOPIC, queue_id, offset)
-            if topics.is_retry(found.real_topic):
-                self.add(found.real_topic, queue_id, offset, found.failures)
-                self.earlier += 1
+        async with self._reading:
+            for queue_id, offset in places:
+                found = await read_message(self._reader, SCHEDULE_TOPIC, queue_id, offset)
+                if topics.is_retry(found.real_topic):
+                    self.add(found.real_topic, queue_id, offset, found.failures)
+                    self.earlier += 1
 
     async def forget_delivered(self) -> None:
         """Free the memory of the retries whose delay has ended."""
