@@ -133,6 +133,6 @@ async def test_every_name_server_gets_a_change_and_the_ports(tmp_path):
             await (lost := group.name_servers.pop()).stop()
             await relayed.relay._directory.refresh()
             group.name_servers.append(await start_name_server(tmp_path / "empty", lost.port))
-            await until(lambda: group.name_servers[1].server.kv.namespace("RELAY_PORTS"))
+            await until((tmp_path / "empty" / "kvConfig.json").exists)
         for server in group.name_servers:
             assert list(server.server.kv.namespace("RELAY_PORTS")) == [f"0:{GROUP}"]
