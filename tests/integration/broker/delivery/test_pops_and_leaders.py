@@ -1,6 +1,7 @@
 """Pops, acknowledgements and lost consumers while leaders are killed or hand over."""
 
 import asyncio
+from collections import defaultdict
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -33,6 +34,7 @@ class Run:
         done: bodies of messages whose acknowledgement was confirmed in time.
         tried: bodies of messages whose acknowledgement was sent.
         wrong: messages that came again although they were acknowledged, or too early.
+        history: the deliveries and acks of each body, which explain a wrong one.
         sending: false: no new messages.
         running: false: the consumers end.
         more: fields of the pops.
@@ -45,6 +47,7 @@ class Run:
         self.done: set[bytes] = set()
         self.tried: set[bytes] = set()
         self.wrong: list[bytes] = []
+        self.history: dict[bytes, list[str]] = defaultdict(list)
         # Queue -> the messages of its last pop in order, and the end of their invisible time.
         self._last: dict[int, tuple[list[MessageExt], int]] = {}
         self.sending = self.running = True
@@ -90,6 +93,9 @@ class Run:
                 if popped.code:
                     continue
                 messages = decode_records(popped.body)
+                for m in messages:
+                    place = f"{m.topic}/{m.queue_offset}, retry {m.reconsume_times}"
+                    self.history[m.body].append(f"{wall_ms()} pop of {place}: {popped.ext}")
                 self._check(popped, messages)
                 if not is_lost:
                     await self._acknowledge(popped, messages)
@@ -108,6 +114,7 @@ class Run:
                     reply = await self._group.ask(await self._leader(), ack)
                 except LedgerMQError:
                     continue
+                self.history[message.body].append(f"{wall_ms()} ack: code {reply.code}")
                 if reply.code == 0:
                     self.done.add(message.body)
                     break
@@ -163,7 +170,8 @@ async def consume_through_changes(folder: Path, seed: int, kind: type[Run]) -> R
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_message_is_acknowledged_once(tmp_path: Path, seed: int) -> None:
-    assert not (await consume_through_changes(tmp_path, seed, Run)).wrong
+    run = await consume_through_changes(tmp_path, seed, Run)
+    assert not run.wrong, "\n".join(run.history[run.wrong[0]])
 
 
 @pytest.mark.parametrize("seed", range(3))
