@@ -22,6 +22,7 @@ RELEASES = (
     "dcebe815",
     "96e3491c",
     "4488d0dd",
+    "b348b5ab",
 )
 RELEASE_0_3_0 = RELEASES[5]
 
