@@ -75,13 +75,9 @@ async def test_a_group_whose_messages_all_fail(site: Site, start, caplog) -> Non
             await site.producer.send("Orders", "x")
             await surveys(site, 10)
 
-    async def doctor_names_it() -> bool:
-        done = await mqadmin("doctor", "-n", site.where)
-        return done.code == 1 and "the group stock fails for most messages" in done.out
-
     site.stack.callback(asyncio.create_task(keep_failing()).cancel)
-    # Open leases count as successes, so the finding can lapse until the failures outweigh them.
-    await until(doctor_names_it, what="the finding of doctor")
+    done = await mqadmin("doctor", "-n", site.where)
+    assert (done.code, "the group stock fails for most messages" in done.out) == (1, True)
 
 
 @pytest.mark.thorough
