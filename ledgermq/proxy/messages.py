@@ -22,6 +22,7 @@ from ledgermq.remoting.message import (
 from ledgermq.remoting.message.compression import decompress_all
 from ledgermq.remoting.message.priority import MAX_PRIORITY, priority_of
 from ledgermq.remoting.message.priority import PRIORITY as PRIORITY_PROPERTY
+from ledgermq.remoting.message.properties import GRPC_SENDER
 from ledgermq.remoting.names import lite_name_problem
 
 from .config import ProxyConfig
@@ -50,6 +51,8 @@ _RESERVED_NAMES: Final = """
     TRANSACTION_CHECK_TIMES __transactionId__ _SYS_MSG_PRIORITY_ __LITE_TOPIC
 """
 RESERVED: Final = frozenset([*_RESERVED_NAMES.split(), PropertyName.EXPIRIES])
+# Consumers do not get these as user properties.
+HIDDEN: Final = RESERVED | {GRPC_SENDER}
 _CONTROL: Final = re.compile(r"[\0-\x1f\x7f]")
 
 
@@ -232,7 +235,7 @@ def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> pb.
     result = pb.Message(body=message.body)
     result.topic.name = message.topic
     for name, value in properties.items():
-        if name not in RESERVED:
+        if name not in HIDDEN:
             result.user_properties.add(key=name, value=value)
     system = result.system_properties
     system.keys.extend(message.keys)

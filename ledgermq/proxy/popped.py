@@ -22,7 +22,7 @@ from ledgermq.remoting.message.compression import decompress_body, unpack_body
 from ledgermq.remoting.message.properties import order_key
 from ledgermq.remoting.message.record import decode_as_stored
 
-from .messages import LITE, RESERVED, delivered
+from .messages import HIDDEN, LITE, delivered
 from .receipts import Receipt
 from .schema import pb, set_ms
 from .status import Code, Rejection
@@ -150,7 +150,7 @@ def encode(messages: Sequence[Received], invisible_ms: int, *, is_lite: bool = F
     PopHandle=PopHandle,
     Receipt=Receipt,
     host_text=host_text,
-    reserved=RESERVED,
+    reserved=HIDDEN,
 )
 def encode_usual(
     records: bytes,

@@ -12,7 +12,7 @@ from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.remoting.command import LANGUAGE, RemotingCommand
 from ledgermq.remoting.forwarding import REPEAT_FIELD
 from ledgermq.remoting.headers.send import SendMessageRequest
-from ledgermq.remoting.message.properties import PropertyName, decode_properties
+from ledgermq.remoting.message.properties import GRPC_SENDER, PropertyName, decode_properties
 from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.names import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 
@@ -46,12 +46,20 @@ def evidence_of(
         is_lost: the response to that send may not have reached its client.
     """
     is_forwarded_again = command.field(REPEAT_FIELD) is not None
-    if header.once:
+    if header.once and not _lacks_grpc_sender(header):
         return Evidence.OWN_KEY if is_recent or header.again or is_forwarded_again else None
     predates_once = header.once is None and command.language == LANGUAGE
     if is_lost and predates_once and not header.producer_group.startswith(_TOOLS_PREFIX):
         return Evidence.LOST_RESPONSE
     return Evidence.SAME_REQUEST if is_forwarded_again else None
+
+
+def _lacks_grpc_sender(header: SendMessageRequest) -> bool:
+    """Whether mqproxy 0.5.0 sends this; it declares `once` for ids that several clients share."""
+    if header.producer_group != header.topic:
+        return False
+    names = decode_properties(header.properties or "")
+    return _GRPC_BORN_TIME in names and GRPC_SENDER not in names
 
 
 def topics_to_search(message: OutgoingRecord) -> list[str]:

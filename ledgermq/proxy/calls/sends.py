@@ -180,7 +180,10 @@ class _Send:
     def send_next(self, fields: RetryFields | None = None, first: Attempt | None = None) -> None:
         """Send the next message, unless its `first` attempt has; `_on_outcome` continues."""
         out = self._outs[len(self._stored)]
-        once, again = fields or self._caller.start_send(self._history, out.msg_id)
+        if fields is None:
+            fields = self._caller.start_send(self._history, out.msg_id)
+            out.properties += fields.sender
+        once, again, _ = fields
         build, timeout_ms = partial(send_request, out.topic, out, once=once), self._caller.left_ms
         # A name of a lite topic has the queue that Python's producers choose.
         is_lite = out.key and _LITE_PROPERTY in f"\x02{out.properties}"

@@ -59,7 +59,7 @@ class Producer(Client):
     ) -> None:
         super().__init__(client_id, traits, "", shared)
         self.topics: set[str] = set()
-        self.history = SendHistory(traits)
+        self.history = SendHistory(client_id, traits)
         self._published: set[str] = set()
         # Runs while a transaction check is not confirmed.
         self._check_timer: asyncio.TimerHandle | None = None

@@ -1,11 +1,18 @@
-"""Decides which sends of a gRPC client may be retries; its requests do not show that. No I/O."""
+"""Decides which sends of a gRPC client may be retries; its requests do not show that. No I/O.
+
+Message ids consist of MAC address, process id, second and a counter, so those of different clients
+can be equal. Each message therefore gets a property that names its sender, which brokers compare.
+"""
 
 import math
+import secrets
 from dataclasses import dataclass
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from ledgermq.base.last_entries import LastEntries
 from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.message.properties import GRPC_SENDER, encode_properties
 
 from .traits import Traits
 
@@ -14,24 +21,31 @@ from .traits import Traits
 _FIRST_MS, _FIRST_SENDS = 5000, 4096
 _MAX_CONNECTIONS: Final = 64
 _MAX_IDS, _MAX_ID_CHARS = 1024, 128
+_SENDER_BYTES: Final = 8
 
 
 class RetryFields(NamedTuple):
-    """The header fields of a send's first attempt; see `SendMessageRequest`."""
+    """The header fields of a send's first attempt; see `SendMessageRequest`.
+
+    Attributes:
+        sender: the encoded property to append to those of the message.
+    """
 
     once: bool
     again: bool
+    sender: str = ""
 
 
-_NEW: Final = RetryFields(once=True, again=False)
-_RETRY: Final = RetryFields(once=True, again=True)
 _SHARED_ID: Final = RetryFields(once=False, again=False)
 
 
 @dataclass(slots=True)
-class _FirstSends:
+class _Connection:
+    """The fields of its new sends, and until when and how many more sends may be retries."""
+
+    fields: RetryFields
     until_ms: int
-    left: int = _FIRST_SENDS
+    left: int
 
 
 class SendHistory:
@@ -41,24 +55,36 @@ class SendHistory:
         unsure: by message id, the queue in which a failed call may have stored its message.
     """
 
-    def __init__(self, traits: Traits) -> None:
+    def __init__(self, client_id: str, traits: Traits) -> None:
         self.unsure = LastEntries[str, MessageQueue](_MAX_IDS)
-        self._has_own_ids, self._may_share_ids = traits.has_own_ids, traits.may_share_ids
-        self._connections = LastEntries[str, _FirstSends](_MAX_CONNECTIONS)
+        self._has_own_ids = traits.has_own_ids
+        # A load balancer can pass the calls of clients with one id over one connection.
+        self._may_share_ids = traits.may_share_ids or traits.may_share_client_id
+        digest = blake2b(ascii(client_id).encode(), digest_size=_SENDER_BYTES).hexdigest()
+        # None: each connection counts as another sender.
+        self._sender = None if traits.may_share_client_id else digest
+        self._connections = LastEntries[str, _Connection](_MAX_CONNECTIONS)
         # By connection and message id: until when a further call cannot be a retry.
         self._deadlines = LastEntries[tuple[str, str], float](_MAX_IDS)
 
     def client_started(self, remote: str) -> None:
         """Record that a connection is the client's first, so that it begins with no retries."""
         if not self._connections:
-            self._connections.put(remote, _FirstSends(0, left=0))
+            self._add_connection(remote, 0).left = 0
+
+    def _add_connection(self, remote: str, now_ms: int) -> _Connection:
+        sender = encode_properties({GRPC_SENDER: self._sender or secrets.token_hex(_SENDER_BYTES)})
+        fields = RetryFields(once=True, again=False, sender=sender)
+        added = _Connection(fields, now_ms + _FIRST_MS, _FIRST_SENDS if self._sender else 0)
+        self._connections.put(remote, added)
+        return added
 
     def common_fields(self, remote: str) -> RetryFields | None:
         """Return the fields of a connection's sends that are not `unsure`; None: call `start`."""
         if not self._has_own_ids:
             return _SHARED_ID
-        first = self._connections.get(remote)
-        return None if first is None or first.left or self._may_share_ids else _NEW
+        known = self._connections.get(remote)
+        return None if known is None or known.left or self._may_share_ids else known.fields
 
     def start(self, remote: str, msg_id: str, now_ms: int, deadline_ms: int) -> RetryFields:
         """Record a call on the connection from `remote`; the client waits until the deadline."""
@@ -66,11 +92,11 @@ class SendHistory:
             return _SHARED_ID
         if self._may_share_ids and self._is_shared((remote, msg_id), now_ms, deadline_ms):
             return _SHARED_ID
-        if (first := self._connections.get(remote)) is None:
-            self._connections.put(remote, first := _FirstSends(now_ms + _FIRST_MS))
-        if first.left:
-            first.left = first.left - 1 if now_ms < first.until_ms else 0
-        return _RETRY if first.left or msg_id in self.unsure else _NEW
+        known = self._connections.get(remote) or self._add_connection(remote, now_ms)
+        if known.left:
+            known.left = known.left - 1 if now_ms < known.until_ms else 0
+        may_be_retry = known.left or msg_id in self.unsure
+        return known.fields._replace(again=True) if may_be_retry else known.fields
 
     def _is_shared(self, call: tuple[str, str], now_ms: int, deadline_ms: int) -> bool:
         """Whether another call has this id, and has neither failed nor timed out."""

@@ -21,6 +21,8 @@ class Traits(Struct, frozen=True, gc=False):
         has_own_ids: it makes a message id for each send. Others make it with the message, which a
             program may send many times.
         may_share_ids: concurrent sends of one message object can have the same id.
+        may_share_client_id: threads, or containers of a pod, that start in one millisecond have
+            the same client id. Other libraries put microseconds or nanoseconds into it.
         loses_early_settings: it ignores settings that arrive before it has all its routes.
         misreads_backoff: it retries FIFO messages only with an exponential policy, whose seconds
             it reads as milliseconds.
@@ -44,6 +46,7 @@ class Traits(Struct, frozen=True, gc=False):
     splits_names: bool = False
     has_own_ids: bool = False
     may_share_ids: bool = False
+    may_share_client_id: bool = False
     loses_early_settings: bool = False
     misreads_backoff: bool = False
     waits_for_retries: bool = False
@@ -75,8 +78,14 @@ _TABLE: Final = (
     # Up to 5.1.3, Go's client reports 5.0.1.
     replace(_JAVA, language="GO", waits_for_retries=False, omits_lite_renewal=True),
     # Node.js
-    replace(_JAVA, language="HTTP", loses_early_settings=True, misreads_backoff=True),
-    Traits("DOTNET", has_own_ids=True, prefetches=True),
+    replace(
+        _JAVA,
+        language="HTTP",
+        loses_early_settings=True,
+        misreads_backoff=True,
+        may_share_client_id=True,
+    ),
+    Traits("DOTNET", has_own_ids=True, may_share_client_id=True, prefetches=True),
     Traits("CPP", waits_for_retries=True, prefetches=True),
     # It ignores `fifo` in its settings, and each of its workers handles a response in sequence.
     Traits("RUST"),

@@ -8,7 +8,7 @@ class SendMessageRequest(Header):
 
     Attributes:
         layout: ledgermq: the `layout_mark` by which the queue was chosen, or `ANY_LAYOUT`.
-        once: ledgermq: only the attempts of this call have its unique keys.
+        once: ledgermq: only the attempts of this call have its unique keys and `GRPC_SENDER`.
         again: ledgermq, with `once`: an earlier attempt may be stored.
     """
 

@@ -13,6 +13,9 @@ from ledgermq.compiled import twin_in
 _NAME_END: Final = "\x01"
 _VALUE_END: Final = "\x02"
 
+# The property in which mqproxy names the client of a send. Unlike a `PropertyName`, programs may
+# pass it on with the other properties of a received message.
+GRPC_SENDER: Final = "__SENDER"
 # Characters in each block of `java_hash_blocks`.
 HASH_BLOCK_CHARS: Final = 32
 _BLOCK_END = struct.Struct(f">{HASH_BLOCK_CHARS - 4}xI")

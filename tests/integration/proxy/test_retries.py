@@ -10,11 +10,11 @@ from tests.unit.proxy.endpoint import Endpoint, message
 OK = 20000
 
 
-async def send(endpoint, body, language="JAVA", *, born_s=1, **more):
+async def send(endpoint, body, language="JAVA", *, born_s=1, client=None, **more):
     messages = [message("T", body, born_timestamp={"seconds": born_s})]
     headers = {"x-mq-language": language}
     response = await endpoint.ask(
-        "SendMessage", messages=messages, client=language, headers=headers, **more
+        "SendMessage", messages=messages, client=client or language, headers=headers, **more
     )
     return response.status.code
 
@@ -46,12 +46,12 @@ async def test_only_a_client_that_reconnects_begins_with_retries(tmp_path, start
         with endpoint.telemetry(pb.Settings(client_type=1, publishing={})) as stream:
             await stream.command()
             (client,) = endpoint.app._clients.all()
-            assert client.history.start(stream.remote, "id", 1, 9) == (True, not starts)
+            assert client.history.start(stream.remote, "id", 1, 9)[:2] == (True, not starts)
             assert client.history.start("another:1", "id", 1, 9).again
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("language", ["GO", "PYTHON"])
+@pytest.mark.parametrize("language", ["GO", "PYTHON", "HTTP", "DOTNET"])
 async def test_retry_after_a_timeout(tmp_path, monkeypatch, language):
     monkeypatch.setattr(send_history, "_FIRST_MS", 0)
     async with Endpoint(tmp_path) as endpoint:
@@ -64,6 +64,17 @@ async def test_retry_after_a_timeout(tmp_path, monkeypatch, language):
         leader.requests.recent.__init__()
         assert await send(endpoint, b"late", language) == OK
         assert [m.body for m in await pull_all(endpoint.group, "T")] == [b"first", b"late", b"next"]
+
+
+async def test_equal_sends_of_different_clients_are_all_stored(tmp_path):
+    async with Endpoint(tmp_path) as first, first.other_proxy() as second:
+        await first.create("T")
+        for n, endpoint in enumerate((first, first, second)):
+            for language in ("JAVA", "GO", "PYTHON"):
+                assert await send(endpoint, b"x", language, client=f"{language}{n}") == OK
+            for language in ("HTTP", "DOTNET"):  # even their client ids can be equal
+                assert await send(endpoint, b"x", language) == OK
+        assert [list(m.user_properties) for m in await first.receive("T")] == [[]] * 15
 
 
 async def test_calls_that_share_an_id_are_all_stored(tmp_path):

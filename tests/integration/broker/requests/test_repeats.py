@@ -13,6 +13,7 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message.batch import BatchItem, encode_batch
+from ledgermq.remoting.message.properties import encode_properties
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
 from tests.support.standalone import StandaloneBroker
@@ -31,6 +32,12 @@ def attempt(key, fields=None, body=b"x", more="", language="JAVA"):
     command = request(RequestCode.SEND_MESSAGE_V2, ext, body)
     command.language = language
     return command
+
+
+def grpc(fields, sender):
+    """The arguments of an `attempt` that mqproxy makes."""
+    more = encode_properties({"BORN_TIMESTAMP": "1", "__SENDER": sender})
+    return [fields | {"a": "T"}, b"x", more]
 
 
 def batch(keys, fields):
@@ -78,6 +85,9 @@ RULES = {
     "unmarked retry": ([ONCE], [ONCE], True, False),
     "late first attempt": ([AGAIN], [ONCE], True, True),
     "gRPC's born time": ([ONCE], [AGAIN, b"x", "BORN_TIMESTAMP\x012\x02"], True, True),
+    "same gRPC client": (grpc(ONCE, "a"), grpc(AGAIN, "a"), True, True),
+    "another gRPC client": (grpc(ONCE, "a"), grpc(AGAIN, "b"), False, False),
+    "mqproxy 0.5.0": (grpc(ONCE, ""), grpc(AGAIN, ""), False, False),
     "another body": ([ONCE], [AGAIN, b"y"], False, False),
     "another flag": ([ONCE], [AGAIN | {"h": "1"}], False, False),
     "compressed": ([ONCE], [AGAIN | {"f": "1"}], False, False),
