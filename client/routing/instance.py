@@ -497,6 +497,8 @@ class Instance:
             self._denials.pop(address, None)
             self.routes.answered(address)
             self._leaders.reached(address)
+            if group := self.routes.group_of(address):
+                self.routes.elects[group] = header.lmq_leads is not None
             if header.lmq_leads is not None and self._is_watching:
                 self._leaders.role_reported(address, leads=header.lmq_leads)
             if self.transport.peek(address) is None:  # lost right after the response

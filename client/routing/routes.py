@@ -54,6 +54,8 @@ class Routes:
         keep_missing_ms: how long a route stays cached although the name servers do not know it.
         name_server_error: why the last poll for a leader reached no name server; "" if it did.
         stand_ins: the follower that replaces each unreachable leader in the cached routes.
+        congested: the brokers that may be frozen or only slow, until they respond to a heartbeat.
+        elects: by broker group, whether its last heartbeat response came from a Raft node.
     """
 
     def __init__(
@@ -66,6 +68,8 @@ class Routes:
         self.keep_missing_ms = math.inf
         self.name_server_error = ""
         self.stand_ins: dict[str, str] = {}
+        self.congested: set[str] = set()
+        self.elects: dict[str, bool] = {}
         self._on_change = on_change
         self._on_leader = on_leader
         # By broker group: its nodes in the last response, and the last address that had id 0.
@@ -223,6 +227,7 @@ class Routes:
 
     def answered(self, address: str) -> None:
         """Record that a broker has answered; if it was silent, it is no suspect any more."""
+        self.congested.discard(address)
         if address in self._silent:
             self._silent.remove(address)
             self._suspects.pop(address, None)
@@ -242,6 +247,10 @@ class Routes:
             return True
         self._suspects.pop(address, None)  # a thread with a `BlockingLink` may do this too
         return False
+
+    def is_avoided(self, address: str) -> bool:
+        """Return whether a send that can use another broker should do so."""
+        return address in self.congested or self.is_suspect(address)
 
     async def wait_for_leader(
         self, topic: str, broker_name: str | None, timeout_ms: int

@@ -87,6 +87,12 @@ class SilenceWatch:
                 self._transport.give_up(address, connection, "its host does not react")
             elif self._silent_ms(address, connection, now_ms) >= SLOW_MS:
                 self._handle_full(address, connection)
+        if congested := self._routes.congested:
+            # A heartbeat behind unsent bytes could time out on a link that is only slow.
+            connections = self._transport.connections()
+            sending = {a for a, c in connections if c.unacknowledged_ms() is not None}
+            for address in congested - sending:
+                self._ask(address)
 
     def _silent_ms(self, address: str, connection: Watched, now_ms: int) -> int:
         """Return how long a broker has owed a response and sent nothing; 0 if that is short."""
@@ -108,6 +114,7 @@ class SilenceWatch:
     def _handle_full(self, address: str, connection: Watched) -> None:
         """A frozen broker with a full buffer looks like a slow reader, until it is replaced."""
         self._refresh_route(address)
+        self._routes.congested.add(address)
         if not self._routes.is_master(address):
             self._transport.give_up(address, connection, "it neither responds nor leads")
 

@@ -7,6 +7,7 @@ import pytest
 from ledgermq.base.errors import ConnectError
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BrokerRefused, NoLeader, SendManyFailed, SendTimeout
+from ledgermq.client.producer import delivery
 from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.client.routing import silence
@@ -321,7 +322,7 @@ class TestTwoGroups:
         assert not any("again" in sent.ext for sent in b.requests(SEND))
 
     @pytest.mark.thorough
-    @pytest.mark.parametrize("fault", ["dies", "holds sends", "is busy"])
+    @pytest.mark.parametrize("fault", ["holds sends", "is busy"])
     async def test_unsure_retry_changes_its_group_before_the_deadline(self, pair, fault):
         a = pair.nodes["a"][0]
         a.silent.add(SEND)
@@ -329,13 +330,48 @@ class TestTwoGroups:
             sends = asyncio.gather(*(p.send("T", b"y") for _ in range(4)))
             await until(lambda: a.count(SEND) == 2)
             a.last_connection[SEND].abort()
-            if fault == "dies":
-                await pair.kill_leader("a")
-            elif fault == "is busy":
+            if fault == "is busy":
                 a.silent.clear()
                 a.refuse(SEND, 2, "busy")
             assert not (await asyncio.wait([sends], timeout=1))[0]
             assert {result.queue.broker_name for result in await sends} == {"b"}
+
+    @pytest.mark.parametrize("is_listed", [False, True], ids=["unregistered", "still listed"])
+    @pytest.mark.parametrize("kind", ["master", "no election", "election"])
+    async def test_unsure_retry_after_a_death(self, pair, monkeypatch, kind, is_listed):
+        monkeypatch.setattr(delivery, "_ELECTION_MS", 500 if kind == "no election" else 60_000)
+        a = pair.nodes["a"][0]
+        a.silent.add(SEND)
+        if kind != "master":
+            a.hooks[RequestCode.HEART_BEAT] = lambda *_: response(0, ext={"lmqLeads": "true"})
+        async with Producer("pg", pair.nameserver, timeout=60) as p:
+            sends = asyncio.gather(*(p.send("T", b"y") for _ in range(4)))
+            await until(lambda: a.count(SEND) == 2 and "a" in p._instance.routes.elects)
+            await (a.stop() if is_listed else pair.kill_leader("a"))
+            if kind != "master":
+                assert not (await asyncio.wait([sends], timeout=0.3))[0]
+            if kind == "election":
+                a.silent.clear()
+                await a.start()
+                pair.down.clear()
+                pair.elect(a)
+            places = sorted(sent.queue.broker_name for sent in await asyncio.wait_for(sends, 10))
+        assert places == list("aabb" if kind == "election" else "bbbb")
+
+    @pytest.mark.thorough
+    async def test_master_with_a_full_buffer_gets_only_its_own_sends(self, pair):
+        own = MessageQueue("T", "a", 0)
+        async with Producer("pg", pair.nameserver, timeout=30, compress=False) as p:
+            await p.send("T", b"x", queue=own)
+            socket = pair.nodes["a"][0].last_connection[SEND]._transport
+            socket.pause_reading()
+            large = asyncio.gather(*(p.send("T", bytes(3 << 20), queue=own) for _ in range(4)))
+            await until(lambda: p._instance.routes.congested)
+            assert {r.queue.broker_name for r in await p.send_many("T", [b"y"] * 8)} == {"b"}
+            socket.resume_reading()
+            await large
+            assert pair.nodes["a"][0].count(SEND) == 5
+            await until(lambda: not p._instance.routes.congested)
 
     async def test_fixed_queue_waits_for_its_own_group(self, pair):
         wanted = MessageQueue("T", "a", 0)

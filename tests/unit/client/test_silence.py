@@ -32,7 +32,7 @@ async def test_idle_checks_and_the_time_until_it_gives_up(monkeypatch, fault):
     )
     transport = Mock(connections=lambda: [("b:1", connection)])
     transport.give_up.side_effect = GaveUpError
-    routes = Mock(all=lambda: [Mock(addresses=lambda **_: {"b:1"})])
+    routes = Mock(all=lambda: [Mock(addresses=lambda **_: {"b:1"})], congested=set())
     routes.name_servers.known = ()
     watch = silence.SilenceWatch(transport, routes, Mock(), masters_only=False)
     with pytest.raises(GaveUpError):
@@ -46,7 +46,7 @@ async def test_idle_checks_and_the_time_until_it_gives_up(monkeypatch, fault):
 def test_broker_with_a_full_buffer_is_left_once_it_is_replaced(leads):
     connection = Mock(last_activity_ms=0, unacknowledged_ms=lambda: 0, oldest_call_ms=lambda _: 0)
     transport = Mock(connections=lambda: [("b:1", connection)])
-    routes = Mock(is_master=lambda _: leads)
+    routes = Mock(is_master=lambda _: leads, congested=set())
     routes.name_servers.known = ()
     silence.SilenceWatch(transport, routes, Mock(), masters_only=True)._check_all(5000)
     assert routes.refresh_in_background.called
