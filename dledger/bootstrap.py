@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Iterable
 
 from ledgermq.base.net.addresses import join_address
+from ledgermq.base.replaced_stores import FAR_TERMS
 
 from .errors import CallerError
 from .ids import NONE, NodeId
@@ -44,6 +45,9 @@ class LogComparison:
                 return
             if end.has_bootstrap:
                 log.warning("%s has --bootstrap too, and a longer log: it may lead", node)
+                self._gives_way = True
+            elif end.term >= own.term + FAR_TERMS and self._core.is_copy:
+                log.warning("%s has been bootstrapped already: this copy joins it", node)
                 self._gives_way = True
             else:
                 reason = (

@@ -6,13 +6,14 @@ would take the routes of their brokerName, and could fence the stores from which
 
 from collections.abc import Collection, Mapping
 
+from ledgermq.base.net.addresses import join_address
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.registration import Registrar
 from ledgermq.broker.services import BrokerService
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.bodies.route import NODE, ROLE, STORE, match_indexes
+from ledgermq.remoting.bodies.route import NODE, ROLE, STORE, UNREACHABLE, match_indexes
 
 
 def find_rival(
@@ -59,6 +60,8 @@ class RivalCheck(BrokerService):
         if log.core.is_copy and not log.config.bootstrap:
             # The leader may have joined while this store was away.
             members += (s[NODE] for s in running.values() if self_id in match_indexes(s))
+        elif log.core.is_copy:
+            members += (s[NODE] for s in running.values() if self._has_moved_ahead(s))
         originals = log.core.greeting.originals
         twins = (
             f"its original runs at {at}" for at, s in running.items() if s.get(STORE) in originals
@@ -69,6 +72,13 @@ class RivalCheck(BrokerService):
                 " rehearsal, set another namesrvAddr or brokerName. To replace that node or its"
                 " group, stop it first"
             )
+
+    def _has_moved_ahead(self, status: Mapping[str, str]) -> bool:
+        """Return whether a node leads on a new store, and expects this node at its new address."""
+        self_id, members = self._config.dleger_self_id, self._log.members
+        place = f"{self_id} at {join_address(*self._config.dleger_peers[self_id])}"
+        is_expected = place in status.get(UNREACHABLE, "").split(", ")
+        return is_expected and status.get(STORE) not in members.newest.binding.stores.values()
 
     def _check_addresses(self) -> None:
         """Refuse a copy that is configured for other machines than it would connect to."""

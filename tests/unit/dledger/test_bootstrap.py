@@ -6,6 +6,7 @@ import pytest
 
 from ledgermq.dledger.bootstrap import LogComparison
 from ledgermq.dledger.errors import CallerError
+from ledgermq.dledger.raft.events import Bootstrap
 from ledgermq.dledger.rpc.report import Report
 
 
@@ -30,3 +31,14 @@ def test_entries_that_this_node_has_written_since_are_no_longer_log():
     core.log.last_term, core.last_index = 1001, 8
     comparison.on_report("n1", ("127.0.0.1", 1), Report(1001, 7, has_bootstrap=False))
     assert not stops
+
+
+def test_copy_joins_nodes_that_were_bootstrapped_and_restarted():
+    core = SimpleNamespace(
+        self_id="n0", is_copy=True, log=SimpleNamespace(last_term=1), last_index=5
+    )
+    events = []
+    comparison = LogComparison(core, events.append, pytest.fail)
+    comparison.on_report("n1", ("127.0.0.1", 1), Report(1003, 9, has_bootstrap=False))
+    comparison.decide(["n1"])
+    assert events == [Bootstrap(is_allowed=False)]

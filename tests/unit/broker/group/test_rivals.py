@@ -7,8 +7,8 @@ import pytest
 
 from ledgermq.broker.group.rivals import RivalCheck, find_rival
 from ledgermq.dledger.errors import CallerError
-from ledgermq.dledger.member_list import configured
-from ledgermq.remoting.bodies.route import MATCH_INDEXES, NODE, ROLE, STORE
+from ledgermq.dledger.member_list import MemberList, configured, with_stores
+from ledgermq.remoting.bodies.route import MATCH_INDEXES, NODE, ROLE, STORE, UNREACHABLE
 
 PEERS = {node: (node, 20911) for node in ("n0", "n1", "n2")}
 
@@ -72,4 +72,22 @@ async def test_copy_does_not_start_while_its_original_is_in_an_election():
     original = {"n0:10911": {NODE: "n0", ROLE: "CANDIDATE", STORE: "old"}}
     registrar = Mock(statuses=AsyncMock(return_value=original))
     with pytest.raises(CallerError, match="its original runs at n0:10911"):
+        await RivalCheck(Mock(dleger_self_id="n0", dleger_peers=PEERS), log, registrar).prepare()
+
+
+@pytest.mark.parametrize(
+    ("store", "away", "starts"),
+    [
+        pytest.param("new", "n0 at n0:20911, n2 at n2:20911", True, id="the moved group"),
+        pytest.param("old", "n0 at n0:20911", False, id="the original group"),
+        pytest.param("new", "n0 at production:20911", False, id="a group at other addresses"),
+    ],
+)
+async def test_copy_with_bootstrap_follows_only_a_leader_that_moved_with_it(store, away, starts):
+    log = Mock()
+    log.members.now, log.core.greeting.originals = PEERS, {"own"}
+    log.members.newest = MemberList(1, 1, with_stores(configured(PEERS).members, {"n1": "old"}))
+    leader = {"n1:10911": {NODE: "n1", ROLE: "LEADER", STORE: store, UNREACHABLE: away}}
+    registrar = Mock(statuses=AsyncMock(return_value=leader))
+    with nullcontext() if starts else pytest.raises(CallerError, match="n1 leads it"):
         await RivalCheck(Mock(dleger_self_id="n0", dleger_peers=PEERS), log, registrar).prepare()
