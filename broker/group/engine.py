@@ -38,6 +38,7 @@ from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import Snapshot
 from ledgermq.remoting.bodies.route import (
     COMMIT_INDEX,
+    DURABLE_INDEX,
     IGNORED_RESERVE_TIMES,
     LAST_INDEX,
     LEADER,
@@ -455,6 +456,7 @@ class GroupEngine(Engine):
             TERM: str(core.term),
             LAST_INDEX: str(self.log.ledger.end_index),
             COMMIT_INDEX: str(core.commit),
+            DURABLE_INDEX: str(core.durable),
             **({LEADER: leader} if leader else {}),
             **({} if core.votes else {NO_VOTE: "true"}),
             **({MATCH_INDEXES: " ".join(matches)} if self.log.is_leader else {}),

@@ -21,13 +21,13 @@ from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.route import (
     COMMIT_INDEX,
+    DURABLE_INDEX,
     FENCED,
     LEADER,
     NO_VOTE,
     NODE,
     WAITING_FOR,
     KVTable,
-    slow_nodes,
 )
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
@@ -46,6 +46,8 @@ _PORTS = {
 }
 _ANY_ROUTE = RouteRequest(topic=DEFAULT_TOPIC)
 _CATCH_UP_S = 1.0
+# Clients wait 3 s for a send.
+_SYNC_S = 2.5
 _PAUSE_S = 0.05
 _KEYS_HINT = (
     ". Its own files must have keys that it accepts: innerClientAuthenticationCredentials, or an"
@@ -158,7 +160,7 @@ def _state_trouble(state: Mapping[str, str], address: str, connect: Connect) -> 
     if waiting := state.get(WAITING_FOR):
         return f"waits for {waiting}"
     if NODE not in state or state["brokerActive"] == "true":
-        return _slowness(state, state)  # without a group, or the leader
+        return _lag(state, state, address, connect)  # without a group, or the leader
     if LEADER in state and NO_VOTE in state:
         return "has no vote yet: it still gets the log, or `mqadmin addPeer` has not finished"
     try:
@@ -167,20 +169,26 @@ def _state_trouble(state: Mapping[str, str], address: str, connect: Connect) -> 
         return ""  # it has other keys while a rolling restart changes them, which must go on
     if leader is None:
         return "has no leader"
-    # It soon has what its leader had committed, unless it is behind. Older releases do not say it.
-    wanted, end_s = int(leader.get(COMMIT_INDEX, 0)), time.monotonic() + _CATCH_UP_S
-    while (behind := wanted - int(state[COMMIT_INDEX])) > 0:
-        if time.monotonic() >= end_s:
-            return f"is {behind} entries behind its leader"
-        time.sleep(_PAUSE_S)
-        if not (state := _figures(address, connect) or {}):
-            return "does not answer"
-    return _slowness(state, leader)
+    return _lag(state, leader, address, connect)
 
 
-def _slowness(state: Mapping[str, str], leader: Mapping[str, str]) -> str:
-    reason = slow_nodes(leader).get(state.get(NODE, ""))
-    return f"does not keep up as {reason}" if reason else ""
+def _lag(
+    state: Mapping[str, str], leader: Mapping[str, str], address: str, connect: Connect
+) -> str:
+    """Return why commits could not rely on a node: it must soon have the committed entries."""
+    wanted, start_s = int(leader.get(COMMIT_INDEX, 0)), time.monotonic()
+    for key, limit_s, problem in (
+        (COMMIT_INDEX, _CATCH_UP_S, "is {} entries behind its leader"),
+        (DURABLE_INDEX, _SYNC_S, "has not synced {} committed entries in time: check its disk"),
+    ):
+        # Masters and older releases do not report these indexes.
+        while (behind := wanted - int(state.get(key, wanted))) > 0:
+            if time.monotonic() >= start_s + limit_s:
+                return problem.format(behind)
+            time.sleep(_PAUSE_S)
+            if not (state := _figures(address, connect) or {}):
+                return "does not answer"
+    return ""
 
 
 def _figures(address: str, connect: Connect) -> Mapping[str, str] | None:

@@ -99,6 +99,8 @@ WAITING_FOR = "waitingFor"
 # At a group's node: its role, and the end of its log.
 NODE, ROLE, TERM = "dLegerSelfId", "dLegerRole", "dLegerTerm"
 LAST_INDEX, COMMIT_INDEX = "dLegerLastIndex", "dLegerCommitIndex"
+# The last entry that the node's own log contributes to a commit. Older releases omit it.
+DURABLE_INDEX = "dLegerDurableIndex"
 # The id of the node's store. Releases that lack it do not bind stores to members.
 STORE = "dLegerStore"
 # Only at a follower: where it reaches its leader.

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+import threading
 from pathlib import Path
 
 import pytest
@@ -114,7 +115,7 @@ async def test_a_waiting_name_server_is_only_alive(tmp_path: Path, proc: Path) -
     assert (trouble, if_alive) == ("serves no routes yet (waitSecondsForService)", "")
 
 
-async def test_slow_nodes_are_not_ready(
+async def test_slow_nodes_are_ready_while_commits_can_rely_on_them(
     tmp_path: Path, proc: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with Brokers(tmp_path, nodes=3) as group:
@@ -125,7 +126,25 @@ async def test_slow_nodes_are_not_ready(
         for slow in group.peers:
             monkeypatch.setattr(RaftCore, "laggards", {slow: "its fsyncs take 500 ms"})
             found = await asyncio.to_thread(lambda: [*ready.states()])
-            assert ["fsyncs" in trouble for _, trouble in found] == [n == slow for n in group.peers]
+            assert [trouble for _, trouble in found] == [""] * 3
+
+
+@pytest.mark.parametrize("leads", [True, False])
+async def test_node_with_a_hung_fsync_is_not_ready(
+    tmp_path: Path, proc: Path, monkeypatch: pytest.MonkeyPatch, leads: bool
+) -> None:
+    monkeypatch.setattr(ready, "_SYNC_S", 0.2)
+    async with Brokers(tmp_path, nodes=3, flush_disk_type="SYNC_FLUSH") as group:
+        await group.create_topic("T")
+        await until(lambda: all(app.log.core.votes for app in group.apps.values()))
+        hung = await group.leader() if leads else (await group.followers())[0]
+        show_process(proc, 1, "mqbroker", hung.config.listen_port)
+        over = threading.Event()
+        monkeypatch.setattr(hung.log.ledger.data, "sync", lambda: over.wait(30))
+        await group.send("T")
+        [(_, trouble)] = await asyncio.to_thread(lambda: [*ready.states()])
+        over.set()
+        assert trouble.startswith("has not synced")
 
 
 async def test_a_broker_that_rejects_the_request_is_only_alive(proc: Path) -> None:
