@@ -11,7 +11,7 @@ _ROUNDS = 5
 WINDOW_MS = _ROUNDS * ROUND_MS
 # A process that uses this share of a core is late because of its load, which a move would not end.
 _BUSY_SHARE = 0.2
-# A healthy link carries at least 10 MB/s, so the entries before a probe explain this much delay.
+# The entries before a probe explain a delay at this rate. Narrower links need `trials`.
 _BYTES_PER_MS = 10_000
 # The lowest round trip rises by 90 ms in an hour of probes, so that a longer route becomes normal.
 _DRIFT_MS = 0.01
@@ -35,21 +35,26 @@ class LoopMeter:
     """The mean lateness of a timer. Unlike a median, it shows short, repeated stalls."""
 
     def __init__(self) -> None:
-        # The time, the lag and the stall of each sample.
-        self._samples: deque[tuple[int, int, int]] = deque()
+        # The time, the lag, the stall, the length and the CPU time of each sample.
+        self._samples: deque[tuple[int, int, int, int, float]] = deque()
 
     def add(self, set_ms: int, due_ms: int, now_ms: int, cpu_ms: float) -> None:
         """Record a timer; the process has used `cpu_ms` since it was set."""
         lag_ms = max(now_ms - due_ms, 0)
         is_busy = cpu_ms >= _BUSY_SHARE * (now_ms - set_ms)
-        self._samples.append((now_ms, lag_ms, 0 if is_busy else lag_ms))
+        self._samples.append((now_ms, lag_ms, 0 if is_busy else lag_ms, now_ms - set_ms, cpu_ms))
         while self._samples[0][0] <= now_ms - WINDOW_MS:
             self._samples.popleft()
 
     def means_ms(self) -> tuple[int, int]:
         """Return the lag, and the part of it in which the process was not busy."""
-        _, lags, stalls = zip(*self._samples, strict=True)
+        _, lags, stalls, _, _ = zip(*self._samples, strict=True)
         return sum(lags) // len(lags), sum(stalls) // len(stalls)
+
+    def cpu_share(self) -> float:
+        """Return the share of a core that the process has used."""
+        *_, lengths_ms, cpu_ms = zip(*self._samples, strict=True)
+        return float(sum(cpu_ms) / max(sum(lengths_ms), 1))
 
 
 class CallMeter:

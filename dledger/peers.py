@@ -122,6 +122,7 @@ class Peers:
             security=security,
             report=self._report,
         )
+        self.take_received_bytes = self._server.take_received_bytes
 
     def _report(self, hello: Hello) -> bytes:
         if hello.group != self._hello.group:

@@ -20,6 +20,7 @@ from .rpc import probes
 from .rpc.codec import Channel, Frame, Kind
 from .rpc.greetings import announced
 from .timers import Timers
+from .trials import Trials
 
 log = logging.getLogger(__name__)
 
@@ -53,6 +54,8 @@ class Prober:
         self._step = step
         self._loop, self._read, self._fsync = LoopMeter(), Recurring(), Recurring()
         self._trips: defaultdict[NodeId, TripMeter] = defaultdict(TripMeter)
+        self._rates: defaultdict[NodeId, Recurring] = defaultdict(lambda: Recurring(times=1))
+        self._trials = Trials(timers, host)
         # By peer: its newest vitals, and when they arrived.
         self._received: dict[NodeId, tuple[Vitals, int]] = {}
         self._last_index = core.last_index
@@ -71,6 +74,7 @@ class Prober:
     def forget(self, peer: NodeId) -> None:
         """Forget a peer whose process has ended: the next one may run at another distance."""
         self._trips.pop(peer, None)
+        self._rates.pop(peer, None)
         self._received.pop(peer, None)
 
     def on_frame(self, peer: NodeId, frame: Frame) -> None:
@@ -82,7 +86,10 @@ class Prober:
         if frame.kind is Kind.PROBE:
             self._send(peer, Channel.CONTROL, probes.encode_reply(probes.value_of(frame, int)))
         elif frame.kind is Kind.PROBE_REPLY:
-            self._trips[peer].answered(probes.value_of(frame, int), self._host.mono_ms())
+            times_ms = probes.value_of(frame, int), self._host.mono_ms()
+            self._trips[peer].answered(*times_ms)
+            if peer != self._core.leader:
+                self._trials.answered(*times_ms)
         else:
             self._received[peer] = probes.value_of(frame, Vitals), self._host.mono_ms()
             self.wake()
@@ -120,14 +127,15 @@ class Prober:
         if now_ms >= self._round_ms + ROUND_MS - min(_PAUSES_MS):
             if not self._is_needed():
                 return
-            self._round_ms = now_ms
             self._run_round(now_ms)
+            self._round_ms = now_ms
         self._plan_sample()
 
     def _run_round(self, now_ms: int) -> None:
         core, fresh = self._core, self._fresh()
         for peer in self._trips.keys() - fresh.keys():
             self._trips[peer].restart()
+        tried_cpu_share, tried_bytes_per_ms = self._trials.results(now_ms)
         own = Vitals(
             *self._loop.means_ms(),
             read_ms=self._read.add(self._reads.probe_ms()),
@@ -135,15 +143,34 @@ class Prober:
             trips_ms={peer: self._trips[peer].take_ms(now_ms) for peer in fresh},
             rest_ms=core.rest_ms,
             is_active=self._is_active(),
+            cpu_share=self._loop.cpu_share(),
+            bytes_per_ms={peer: self._take_rate(peer, now_ms) for peer in fresh},
+            tried_cpu_share=tried_cpu_share,
+            tried_bytes_per_ms=tried_bytes_per_ms,
         )
         self._step(Measured(fresh | {core.self_id: own}))
         frame = probes.encode_vitals(own)
         for peer in core.group[0]:
             self._send(peer, Channel.CONTROL, frame)
+        long_bytes = self._try_leaders_load(own, fresh, now_ms)
         for peer in fresh:
             self._trips[peer].sent(now_ms, core.in_flight_bytes(peer))
-            self._send(peer, Channel.DATA, probes.encode_probe(now_ms))
+            probe = probes.encode_probe(now_ms, 0 if peer == core.leader else long_bytes)
+            self._send(peer, Channel.DATA, probe)
         self._log_change()
+
+    def _take_rate(self, peer: NodeId, now_ms: int) -> int:
+        count = self._peers.take_received_bytes(peer)
+        return self._rates[peer].add(count // (now_ms - self._round_ms))
+
+    def _try_leaders_load(self, own: Vitals, fresh: dict[NodeId, Vitals], now_ms: int) -> int:
+        """Start the trials if the leader may have to move; return the size of their probe."""
+        leader = self._core.leader
+        found = self._core.suspicion_of(leader) if leader in fresh else None
+        if leader is None or found is None or not found.symptom.delays_clients:
+            return 0
+        rate = own.bytes_per_ms[leader]
+        return self._trials.start(now_ms, fresh[leader], rate, is_slow=found.is_slow)
 
     def _log_change(self) -> None:
         symptom = self._core.symptom

@@ -157,8 +157,9 @@ class Node(BrokerNode):
         return [found for peer in self.log.members.linked if (found := _address_of(self.log, peer))]
 
     def slow_peers(self) -> set[str]:
-        """Return the other members that are connected to this node, but do not keep up."""
-        return {peer for peer in self.log.core.laggards if peer in self.log.members.linked}
+        """Return the other members that are connected to this node, and slow enough to act on."""
+        is_enabled = self.log.config.raft.moves_slow_leader
+        return {p for p in self.log.core.laggards if is_enabled and p in self.log.members.linked}
 
     # --- role ---------------------------------------------------------------------------------
 

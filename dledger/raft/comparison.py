@@ -1,8 +1,8 @@
 """The rule that finds a slow member by comparing the members with each other (docs/adr/0013).
 
 A member is suspect if one of its delays exceeds a floor plus four times what a majority achieves
-without it. So equally slow members are never suspect. It is slow once it has been suspect for
-`PROOF_MS` longer than not.
+without it. So equally slow members are never suspect, and neither is one whose load would slow the
+others too. It is slow once it has been suspect for `PROOF_MS` longer than not.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,6 +14,8 @@ from ledgermq.dledger.ids import NodeId
 
 PROOF_MS = 4400
 _FACTOR = 4
+# A move helps if the others can get this many times the CPU time that a stalled member gets.
+_CPU_FACTOR = 2.5
 # A read in a thread or a round trip waits for an event loop about this often.
 _LOOP_WAITS = 2
 # The delay of a pair without measurements.
@@ -32,6 +34,9 @@ class Vitals:
         trips_ms: by peer, the part of a probe's round trip that distance and load do not explain.
         rest_ms: the time left in which no slow leader should move, because this member has moved.
         is_active: it needs the others' measurements.
+        cpu_share: the share of a core that it uses.
+        bytes_per_ms: by peer, the highest rate at which entries and probes have arrived.
+        tried_cpu_share, tried_bytes_per_ms: what it has achieved in a recent trial, if any.
     """
 
     lag_ms: int = 0
@@ -41,6 +46,10 @@ class Vitals:
     trips_ms: dict[NodeId, int] = field(default_factory=dict)
     rest_ms: int = 0
     is_active: bool = False
+    cpu_share: float = 0
+    bytes_per_ms: dict[NodeId, int] = field(default_factory=dict)
+    tried_cpu_share: float | None = None
+    tried_bytes_per_ms: float | None = None
 
     @property
     def is_calm(self) -> bool:
@@ -119,6 +128,11 @@ def find_symptom(member: NodeId, vitals: Mapping[NodeId, Vitals], quorum: int) -
     read_ms = _nth((v.read_ms for v in rest), quorum)
     fsync_ms = _nth((v.fsync_ms for v in rest), quorum)
     trip_ms = _trip_to_majority_ms(member, vitals, quorum)
+    if not _can_exceed((v.tried_cpu_share for v in rest), _CPU_FACTOR * own.cpu_share, quorum):
+        return None  # a lack of CPU time causes all kinds of delay
+    sent = sum(v.bytes_per_ms.get(member, 0) for v in rest)
+    if not _can_exceed((v.tried_bytes_per_ms for v in rest), _FACTOR * sent, quorum):
+        trip_ms = 0
     # Each symptom, with the lag of the event loops that its delay includes.
     for symptom, included_ms in (
         (Symptom(Part.PROCESS, own.stall_ms, lag_ms), 0),
@@ -130,6 +144,11 @@ def find_symptom(member: NodeId, vitals: Mapping[NodeId, Vitals], quorum: int) -
         if limit_ms < symptom.own_ms < _UNKNOWN_MS:
             return symptom
     return None
+
+
+def _can_exceed(tried: Iterable[float | None], needed: float, quorum: int) -> bool:
+    """Return False if the trials show that no majority achieves more than `needed`."""
+    return sum(found is None or found > needed for found in tried) >= quorum
 
 
 def best_trip_ms(vitals: Mapping[NodeId, Vitals], quorum: int) -> int:

@@ -16,6 +16,8 @@ class Returns:
         self._since_ms = NEVER_MS
         # By former leader: when it lost leadership, and its wait.
         self._losses: dict[NodeId, tuple[int, int]] = {}
+        # The members whose last leadership has ended with their process.
+        self._crashed: set[NodeId] = set()
 
     def on_leader(self, leader: NodeId, now_ms: int) -> None:
         """Record the present leader."""
@@ -28,6 +30,14 @@ class Returns:
                 wait_ms = min(max(2 * self._losses[former][1], FIRST_WAIT_MS), _MAX_WAIT_MS)
             self._losses[former] = now_ms, wait_ms
         self._leader, self._since_ms = leader, now_ms
+        self._crashed.discard(leader)
+
+    def on_died(self, member: NodeId) -> None:
+        """Record the end of a process. A planned stop hands over first, and is no failure."""
+        if member == self._leader:
+            self._crashed.add(member)
+        elif member not in self._crashed:
+            self._losses.pop(member, None)
 
     def is_due(self, member: NodeId, now_ms: int) -> bool:
         """Return whether a member has waited long enough."""

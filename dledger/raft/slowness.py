@@ -18,7 +18,7 @@ from .state import RaftState
 REST_MS = 600_000
 # A former leader that is still slow after this time was not overloaded, so the rest ends.
 _CONFIRMED_MS = 5000
-# A leader whose entries wait this long without any commit moves during a rest too.
+# A leader whose entries wait this long without any commit cannot hand over.
 _STUCK_MS = 3000
 _SILENT_MS = 5000
 _BEHIND_MS = 10_000
@@ -63,7 +63,7 @@ def _move(s: RaftState, own: Suspicion, vitals: Mapping[NodeId, Vitals]) -> None
     timing = s.config.timing
     is_stuck = s.now_ms - s.last_commit[1] >= _STUCK_MS
     has_tried = s.moved_term == s.term and s.moved_ms >= own.since_ms
-    if s.is_resting and not is_stuck and not has_tried:
+    if s.is_resting and not has_tried and (not is_stuck or _reaches_majority(s, vitals)):
         return
     # A follower that has fallen behind since the first symptom may only lack a better leader.
     able = {
@@ -83,6 +83,16 @@ def _move(s: RaftState, own: Suspicion, vitals: Mapping[NodeId, Vitals]) -> None
         s.emit(TransferWanted(target))
 
 
+def _reaches_majority(s: RaftState, vitals: Mapping[NodeId, Vitals]) -> bool:
+    """Return whether bytes of this leader's entries arrive; a large entry can take long."""
+    reached = (
+        p.match > s.commit or (p.in_flight and vitals[peer].bytes_per_ms.get(s.config.self_id))
+        for peer, p in s.counted.items()
+        if peer in vitals
+    )
+    return 1 + sum(map(bool, reached)) >= s.config.quorum
+
+
 def _resign(s: RaftState, successor: NodeId) -> None:
     """Step down, which ends the lease. The order spares the followers their election timeout."""
     s.follow(s.term, None)
@@ -96,6 +106,7 @@ def on_peer_died(s: RaftState, peer: NodeId) -> None:
     """Forget what was known about a process."""
     s.suspicions.pop(peer, None)
     s.rests.pop(peer, None)
+    s.returns.on_died(peer)
 
 
 def laggards(s: RaftState) -> dict[NodeId, str]:

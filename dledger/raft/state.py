@@ -275,6 +275,10 @@ class RaftState:
         """Whether a slow leader has moved lately, and may only have been overloaded."""
         return any(self.now_ms < end_ms for end_ms in self.rests.values())
 
+    def suspicion_of(self, member: NodeId) -> "Suspicion | None":
+        """Return the evidence against a member; None also if it may only be reported."""
+        return self.suspicions.get(member) if self.config.moves_slow_leader else None
+
     def rank(self) -> int:
         """Return this member's position among the voters without the last leader.
 

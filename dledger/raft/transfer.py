@@ -60,8 +60,8 @@ def _best_follower(s: RaftState) -> NodeId | None:
 
 def is_fit(s: RaftState, peer: NodeId) -> bool:
     """Return whether a follower has room for messages, and is not slow."""
-    is_slow = peer in s.suspicions and s.suspicions[peer].is_slow
-    return _has_room(s.progress[peer]) and not is_slow
+    found = s.suspicion_of(peer)
+    return _has_room(s.progress[peer]) and not (found and found.is_slow)
 
 
 def _has_room(p: Progress) -> bool:
@@ -162,5 +162,9 @@ def _prefer(s: RaftState) -> None:
 
 
 def _may_return(s: RaftState, peer: NodeId) -> bool:
+    # Slower fsyncs do not matter at a leader, unless they make its election fail.
+    found, limit_ms = s.suspicion_of(peer), s.config.timing.election_min_ms // 2
+    if found and (found.symptom.delays_clients or found.symptom.own_ms > limit_ms):
+        return False
     # During a rest, a member that is slow only as leader could not be replaced again.
-    return s.returns.is_due(peer, s.now_ms) and peer not in s.suspicions and not s.is_resting
+    return s.returns.is_due(peer, s.now_ms) and not s.is_resting

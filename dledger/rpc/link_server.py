@@ -156,6 +156,7 @@ class LinkServer:
         self._current[key] = wire
         if older is not None:
             older.abort()
+        wire.received_bytes = 0
         wire.decoder.allow(codec.MAX_FRAME_BYTES)
         if self.take is not None:
             wire.take = partial(self.take, NodeId(hello.sender))
@@ -188,6 +189,13 @@ class LinkServer:
     def has_connection_from(self, peer: NodeId) -> bool:
         """Return whether `peer` has a control connection to this node."""
         return (peer, Channel.CONTROL) in self._current
+
+    def take_received_bytes(self, peer: NodeId) -> int:
+        """Return how much has arrived on the data connection from `peer` since the last call."""
+        if (wire := self._current.get((peer, Channel.DATA))) is None:
+            return 0
+        count, wire.received_bytes = wire.received_bytes, 0
+        return count
 
     def drop_peer(self, peer: NodeId, channel: Channel) -> None:
         """Close the connection from `peer` on `channel`; the peer connects again."""

@@ -15,12 +15,12 @@ T = TypeVar("T")
 PROBES_WORD = "vitals"
 KINDS = frozenset({Kind.PROBE, Kind.PROBE_REPLY, Kind.VITALS})
 # Longer than an Ethernet packet, so that a link which loses full packets loses the probes too.
-_PADDING = bytes(2048)
+_MIN_BYTES = 2048
 
 
-def encode_probe(sent_ms: int) -> bytes:
+def encode_probe(sent_ms: int, size_bytes: int) -> bytes:
     """Encode a probe with the sender's time."""
-    return encode(Kind.PROBE, (sent_ms,), _PADDING)
+    return encode(Kind.PROBE, (sent_ms,), bytes(max(size_bytes, _MIN_BYTES)))
 
 
 def encode_reply(sent_ms: int) -> bytes:

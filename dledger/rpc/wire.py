@@ -37,6 +37,7 @@ class Wire(asyncio.Protocol):
         self._problem = ""
         self._aborted = False
         self.remote = "?"
+        self.received_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Asyncio: the connection is open."""
@@ -49,6 +50,7 @@ class Wire(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Asyncio: bytes arrived; invalid ones end the connection."""
+        self.received_bytes += len(data)
         try:
             for frame in self.decoder.split(data):
                 if self.transport is None or self.transport.is_closing():

@@ -23,7 +23,7 @@ class Loaded(Calm):
 
     sends = 0
 
-    def load(self, seconds: int) -> list[object]:
+    def load(self, seconds: int, size: int = 1000) -> list[object]:
         """Return the answers that the last send has got within 100 ms."""
         answers: list[Any] = []
         for _ in range(10 * seconds):
@@ -31,7 +31,7 @@ class Loaded(Calm):
             replica = self.leader.replica
             if self.leader.ready and replica is not None and replica.node.takes_appends:
                 self.sends += 1
-                answers = self.send([(b"%d" % self.sends).ljust(1000)])
+                answers = self.send([(b"%d" % self.sends).ljust(size)])
             self.wait(100 * MS)
         return answers
 
@@ -145,6 +145,19 @@ def test_load_that_no_link_carries_moves_leadership_once(start: Start) -> None:
         links(bytes_per_s=14_000)(group, member)
     group.load(60)
     assert group.terms == terms + 1
+
+
+@pytest.mark.parametrize("settings", GROUPS)
+@pytest.mark.parametrize("are_equal", [True, False])
+def test_full_link_moves_leadership_only_if_the_others_are_wider(
+    start: Start, are_equal: bool, settings: dict[str, object]
+) -> None:
+    group = start(**settings)
+    terms = group.terms
+    for member in group.group.all if are_equal else [group.leader]:
+        links(bytes_per_s=40_000)(group, member)
+    group.load(20 if are_equal else 9, size=5000)
+    assert group.terms == terms + (not are_equal)
 
 
 @thorough

@@ -1,5 +1,7 @@
 """The wait of a preferred leader whose returns fail."""
 
+import pytest
+
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.returns import Returns
 
@@ -24,3 +26,15 @@ def test_wait_doubles_with_each_failed_return() -> None:
 
 def test_ten_minutes_of_leadership_reset_the_wait() -> None:
     assert waits_after([5, 599, 600, 5]) == [0, 60, 0, 60]
+
+
+@pytest.mark.parametrize("hands_over", [True, False])
+def test_planned_restarts_are_no_failed_returns(hands_over: bool) -> None:
+    returns = Returns()
+    for now_ms in (0, 20_000):
+        returns.on_leader(PREFERRED, now_ms)
+        if not hands_over:
+            returns.on_died(PREFERRED)
+        returns.on_leader(OTHER, now_ms + 5000)
+        returns.on_died(PREFERRED)  # also reported when its next process greets
+    assert returns.is_due(PREFERRED, 35_000) is hands_over

@@ -40,6 +40,13 @@ def test_symptoms(vitals, part):
     assert (symptom and symptom.part) is part
 
 
+@pytest.mark.parametrize(("share", "part"), [(0.07, None), (0.5, Part.PROCESS)])
+def test_cpu_limit_counts_only_if_the_others_get_more(share, part):
+    other = replace(WELL, tried_cpu_share=share)
+    symptom = find_symptom(N0, group(replace(STALLED, cpu_share=0.05), other, other), 2)
+    assert (symptom and symptom.part) is part
+
+
 def measure(m, vitals, duration_ms=2 * PROOF_MS):
     """Report these vitals until the leader acts; return whether it did."""
     for _ in range(duration_ms // 200):
@@ -106,6 +113,14 @@ def test_recent_move_does_not_keep_a_leader_that_commits_nothing():
     assert m.core.role is Role.FOLLOWER
 
 
+def test_recent_move_keeps_a_leader_whose_large_entry_is_arriving():
+    m, _ = synced()
+    m.step(Appended(1))
+    m.fetch(N1)
+    assert not measure(m, group(n1=replace(RESTING, bytes_per_ms={N0: 100})))
+    assert measure(m, group(n1=RESTING), 400)
+
+
 def test_single_pauses_do_not_add_up():
     m, _ = synced()
     for _ in range(5):
@@ -120,7 +135,22 @@ def test_slow_follower_is_the_last_choice():
     assert m.sent(TimeoutNow, N2)
 
 
-@pytest.mark.parametrize(("vitals", "returns"), [(WELL, True), (STALLED, False), (RESTING, False)])
+@pytest.mark.parametrize(
+    ("vitals", "returns"),
+    [
+        (WELL, True),
+        (STALLED, False),
+        (RESTING, False),
+        (replace(WELL, fsync_ms=300), True),
+        (replace(WELL, fsync_ms=5000), False),
+    ],
+)
 def test_preferred_leader_returns_only_if_it_is_well(vitals, returns):
     m, _ = synced(preferred=(N1,))
     assert measure(m, group(WELL, vitals), 12_000) is returns
+
+
+def test_comparison_that_is_turned_off_does_not_keep_a_preferred_leader_away():
+    m, _ = synced(preferred=(N1,))
+    m.core._s.config = replace(m.core._s.config, moves_slow_leader=False)
+    assert measure(m, group(WELL, STALLED), 12_000)
