@@ -3,10 +3,11 @@
 Both kinds use the group's offset, but a member that pulls reads it only once. So pulls have
 precedence, and pops skip a queue that is *pulled*:
 
-- In a group by key, that is a queue with an ordered lock. Without one, members may not pull.
-- In other groups, it is each queue of a topic that a pulling member subscribes.
+- In most groups, that is each queue of a topic that a pulling member subscribes.
+- In a group by key, this holds only for members that have polled. Push consumers need the ordered
+  lock of a queue. A member that may only be prefetching pulls while no other member pops.
 
-A member gets the lock of a queue only after the queue's ordered leases have ended. Nothing is
+A member gets a queue of such a group, or a lock, only after its ordered leases end. Nothing is
 stored: members that pull send heartbeats to all nodes, so a new leader knows them.
 """
 
@@ -66,7 +67,7 @@ class QueueModes(LeaderTask):
         self._leads_ms = 0
         # Until when queues of groups by key count as pulled without a lock.
         self._reserved_ms: dict[GroupQueue, int] = {}
-        # By consumer group: the end of the time that `ordered_by_key` grants.
+        # By consumer group: until when pops wait for the commit of what was pulled without a lock.
         self._draining_ms: dict[str, int] = {}
         # The queues that a pop has skipped, and the groups with a withheld lock.
         self._skipped: dict[GroupQueue, None] = {}
@@ -99,7 +100,9 @@ class QueueModes(LeaderTask):
             return True
         if not self._has_pullers(queue):
             return False
-        return self._is_draining(queue) or self._awaits_locks(queue.group)
+        members = self._clients.pulling_members(queue.group)
+        is_polled = any(one.has_polled and queue.topic in one.topics for one in members)
+        return is_polled or self._is_draining(queue) or self._awaits_locks(queue.group)
 
     def ordered_by_key(self, group: str) -> None:
         """Let the members of a group that has just got this order finish what they have pulled."""
@@ -152,10 +155,11 @@ class QueueModes(LeaderTask):
             return ""
         return self._locks.ordered_holder(group, key, mono_ms(), self._clients.consumer_ids(group))
 
-    def _awaits_locks(self, group: str) -> bool:
-        """Whether a member may still rely on a lock of the previous leader."""
+    def _awaits_locks(self, group: str, *, of_pollers: bool = True) -> bool:
+        """Whether a member may still rely on a queue that the previous leader gave it."""
         return mono_ms() - self._leads_ms < RELOCK_MS and any(
-            member.joined_ms < self._leads_ms for member in self._clients.pulling_members(group)
+            member.joined_ms < self._leads_ms and (of_pollers or not member.polls)
+            for member in self._clients.pulling_members(group)
         )
 
     # --- pulls of groups by key ---------------------------------------------------------------
@@ -171,6 +175,10 @@ class QueueModes(LeaderTask):
             holder = self._holder(queue)
             if holder and (member is None or member.client_id == holder):
                 return True
+            if member is not None and member.polls:
+                if is_free := not holder and self._take_for(queue, member):
+                    self._draining_ms[group] = mono_ms() + LOCK_LIVE_MS
+                return is_free
             if not self._node.ready or self._awaits_locks(group) or queue in self._reserved_ms:
                 return False
         # Java's push consumers pull the retry topic even if they pop their topics.
@@ -181,14 +189,48 @@ class QueueModes(LeaderTask):
             self._rejections[group] = mono_ms(), text
         raise PeerError(ResponseCode.NO_PERMISSION, text)
 
+    def _take_for(self, queue: GroupQueue, member: Member) -> bool:
+        """Take a queue from the pops for a member that polls; False: not now."""
+        known = self._clients.consumer_group(queue.group)
+        is_wanted = queue in self._skipped or (known is not None and queue.topic in known.poppers)
+        if is_wanted and not member.has_polled:
+            return False
+        awaits_locks = self._awaits_locks(queue.group, of_pollers=False)
+        return not awaits_locks and self._popped.hand_over(queue)
+
+    def note_offset(self, queue: GroupQueue, member: Member | None, offset: int) -> None:
+        """Remember the offset of a member that polls, if pops by key may still pass it."""
+        if member is None or not member.polls or member.is_idle or not self.is_by_key(queue.group):
+            return
+        is_current = offset >= (self._popped.position(queue) or 0)  # else its program has sought
+        if is_current and not (self._is_lite(queue.group) or self._take_for(queue, member)):
+            member.waits_at.setdefault(queue[1:], offset)
+
+    def next_offset(self, queue: GroupQueue, member: Member | None, offset: int) -> int:
+        """Return where an admitted pull continues: after the pops for which it has waited."""
+        if member is not None and queue[1:] in member.waits_at:
+            position = self._popped.position(queue) or 0
+            if member.waits_at[queue[1:]] == offset < position:
+                return position
+            del member.waits_at[queue[1:]]
+        return offset
+
     def rejection(self, group: str) -> str:
         """Return why the pulls of a consumer group's member are being rejected; else ""."""
         return self._rejections.get(group, (0, ""))[1]
 
-    def undoes_pops(self, queue: GroupQueue, offset: int) -> bool:
-        """Whether a commit is the outdated offset that a rejected member keeps sending."""
-        is_mixed = self.is_by_key(queue.group) and self._has_pullers(queue)
-        return is_mixed and offset < (self._popped.position(queue) or 0) and not self._holder(queue)
+    def admits_commit(self, queue: GroupQueue, connection: Connection, offset: int) -> bool:
+        """Return False for the outdated offset that a rejected or waiting member keeps sending."""
+        if not (self.is_by_key(queue.group) and self._has_pullers(queue)):
+            return True
+        member = self._clients.member(queue.group, connection)
+        position = self._popped.position(queue) or 0
+        if member is None or not member.polls or self._is_lite(queue.group):
+            return offset >= position or bool(self._holder(queue))
+        if member.has_polled is None and position < offset <= self._clients.pull_offset(*queue):
+            member.has_polled = True
+        is_waiting = queue[1:] in member.waits_at
+        return offset >= position or (not is_waiting and self._take_for(queue, member))
 
     # --- rounds -------------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """One queue assigned to a consumer: its pulls and the messages not yet acknowledged."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
@@ -111,6 +111,7 @@ class Assignment:
         limits: see `Limits`.
         deliver: called with the messages of each pull as its arguments.
         to_commit: returns the offset to commit with the next pull, or None.
+        may_pull: returns when the member may read the queue's offset and messages.
 
     Attributes:
         process_queue: None until the first offset is known.
@@ -129,6 +130,7 @@ class Assignment:
         limits: Limits,
         deliver: Callable[..., None],
         to_commit: Callable[["Assignment"], int | None],
+        may_pull: Callable[[MessageQueue], Awaitable[None]],
     ) -> None:
         self.queue = queue
         self.process_queue: ProcessQueue | None = None
@@ -141,6 +143,7 @@ class Assignment:
         self._limits = limits
         self._deliver = deliver
         self._to_commit = to_commit
+        self._may_pull = may_pull
         self._pause_s = _FIRST_RETRY_PAUSE_S
         # The key of the last rejection that was logged; the queues of a topic share it.
         self._rejection: tuple[str, str, int] | None = None
@@ -282,6 +285,7 @@ class Assignment:
 
     async def _connect_and_pull(self) -> None:
         try:
+            await self._may_pull(self.queue)
             if self.process_queue is None:
                 offset = await self._start_offsets.first_offset(self.queue, _START_TIMEOUT_MS)
                 self._restart_at(offset)

@@ -18,6 +18,7 @@ from ledgermq.client.errors import (
     BrokerRefused,
     ClientError,
     InvalidArgument,
+    NoLeader,
     RequestFailed,
 )
 from ledgermq.client.outgoing import check_group
@@ -34,10 +35,11 @@ from ledgermq.remoting.bodies.consumer import (
     ConsumerStatusBody,
     ResetOffsetBody,
 )
-from ledgermq.remoting.bodies.heartbeat import ConsumerData
+from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import (
     ConsumerListRequest,
     ConsumerRunningInfoRequest,
@@ -75,6 +77,9 @@ LOCK_LIFE_S = 60.0
 _RELOCK_S = 1.0
 # A member commits and unlocks in this time after the last message of a queue.
 _HAND_OVER_GRACE_S = 5.0
+# After its first poll, a member leaves idle members their shares for so long. Otherwise members
+# that start together would get the same messages.
+_IDLE_SHARES_S = 3.0
 # A stop never moves a message to the dead-letter topic.
 _NO_LIMIT = 2**31 - 1
 
@@ -144,6 +149,11 @@ class Member(Inbox[Received]):
         self._rebalance_due = asyncio.Event()
         self._rebalancing: asyncio.Task[None] | None = None
         self._has_share = asyncio.Event()
+        self._has_polled = asyncio.Event()
+        self._shares_with_idle = options.active
+        self._is_listed_idle = False
+        # The broker names whose leaders know that this member has polled.
+        self._announced: set[str] = set()
         self.registry = registry = ProcessorRegistry()
         registry.add(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, self._members_changed)
         registry.add(RequestCode.GET_CONSUMER_RUNNING_INFO, self._running_info)
@@ -254,6 +264,35 @@ class Member(Inbox[Received]):
 
     # --- messages -----------------------------------------------------------------------------
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the program has never polled; its queues are then those that it would get."""
+        return self._options.active and not self._has_polled.is_set()
+
+    def begin_polling(self) -> None:
+        """Take the assigned queues, and pull them."""
+        self.instance.check()
+        self._has_polled.set()
+        self.instance.send_heartbeats()
+        self.instance.spawn("first poll", self._take_idle_shares())
+
+    async def _take_idle_shares(self) -> None:
+        await asyncio.sleep(_IDLE_SHARES_S)
+        self._shares_with_idle = False
+        self._rebalance_due.set()
+        self.instance.send_heartbeats()  # the first call has skipped nodes with one under way
+
+    async def _may_pull(self, queue: MessageQueue) -> None:
+        """Wait for the first poll, and until the leader keeps pops from moving the offset."""
+        if self._options.active and queue.broker_name not in self._announced:
+            await self._has_polled.wait()
+            own = [self._consumer_data()]
+            body = HeartbeatData(client_id=self.instance.client_id, consumer_data_set=own).encode()
+            code = RequestCode.HEART_BEAT
+            with suppress(NoLeader):  # nothing pops then, and followers serve pulls
+                await self.calls.ask("heartbeat", queue, code, Header(), _MEMBERS_TIMEOUT_MS, body)
+            self._announced.add(queue.broker_name)
+
     def acknowledge(self, received: Received) -> None:
         """Record that a message needs no further delivery by this member."""
         received.assignment.acknowledge(received)
@@ -342,11 +381,13 @@ class Member(Inbox[Received]):
                 reply = await self.instance.call(
                     "list of consumers", address, command, _MEMBERS_TIMEOUT_MS
                 )
-                members = ConsumerIdList.decode(reply.body).consumer_id_list
+                listed = ConsumerIdList.decode(reply.body)
+                members, idle = listed.consumer_id_list, listed.lmq_idle or []
+                self._is_listed_idle = self.instance.client_id in idle
                 if len(members) > 1 and monotonic() >= self._next_comparison_s:
                     self._next_comparison_s = monotonic() + REBALANCE_S
                     self.instance.spawn("comparison", self._same_topics.check(address))
-                return members
+                return sorted({*members, *idle}) if idle and self._shares_with_idle else members
             except LedgerMQError as e:
                 log.debug("group %s: %s", self.group, e)
                 # A refusal is no failure: the broker may not have this member's heartbeat yet.
@@ -370,6 +411,7 @@ class Member(Inbox[Received]):
                 self._options.limits,
                 self.ready.add,
                 self._offset_for_pull,
+                self._may_pull,
             )
         if held != mine:
             log.info("group %s: %s: now %d queues", self.group, topic, len(mine))
@@ -463,6 +505,8 @@ class Member(Inbox[Received]):
             queue.committed = None  # a failed commit may be stored too
             await self.calls.commit(assignment.queue, offset, max(deadline_ms - mono_ms(), 1))
             queue.committed = offset
+        elif queue is None and self.is_idle:
+            await self._start_offsets.first_offset(assignment.queue, timeout_ms)  # commits "latest"
 
     async def _commit_at_close(self, assignment: Assignment) -> None:
         if not self.ready.is_ordered:
@@ -546,6 +590,8 @@ class Member(Inbox[Received]):
             if (assignment := self.assignments.get(queue)) is not None:
                 log.info("%s: moved to offset %d", queue, offset)
                 assignment.reset(offset)
+                if self.is_idle and self._is_listed_idle:  # such a broker has stored the offset
+                    assignment.process_queue = None
 
     # --- for brokers and operators --------------------------------------------------------------
 
@@ -589,4 +635,5 @@ class Member(Inbox[Received]):
             message_model="CLUSTERING",
             consume_from_where=consume_from_where(self._options.start),
             subscription_data_set=[s.to_data() for s in self.subscriptions.values()],
+            lmq_has_polled=not self.is_idle if self._options.active else None,
         )

@@ -136,7 +136,9 @@ def consumer_list(
         raise PeerError(
             ResponseCode.SYSTEM_ERROR, f"no consumer of group {header.consumer_group} is connected"
         )
-    return response(ResponseCode.SUCCESS, body=ConsumerIdList(consumer_id_list=ids).encode())
+    idle = broker.clients.idle_ids(header.consumer_group)
+    body = ConsumerIdList(consumer_id_list=ids, lmq_idle=idle or None)
+    return response(ResponseCode.SUCCESS, body=body.encode())
 
 
 @serves(RequestCode.CHECK_CLIENT_CONFIG)

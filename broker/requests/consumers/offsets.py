@@ -27,7 +27,7 @@ _GO_ANSWER_DELAY_S = 0.1
 
 @serves(RequestCode.QUERY_CONSUMER_OFFSET)
 def query_offset(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The queue offset that a group reads next.
 
@@ -50,12 +50,14 @@ def query_offset(
             ResponseCode.QUERY_NOT_FOUND,
             f"group {group} has no offset in queue {queue_id} of topic {topic} yet",
         )
+    member = broker.clients.member(group, connection)
+    broker.modes.note_offset(GroupQueue(group, topic, queue_id), member, offset)
     return response(ResponseCode.SUCCESS, ext=QueryConsumerOffsetResponse(offset=offset).to_ext())
 
 
 @serves(RequestCode.UPDATE_CONSUMER_OFFSET)
 def update_offset(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
     """Store a consumer offset. Java clients send it one-way, others wait for the response.
 
@@ -73,7 +75,9 @@ def update_offset(
         if header.created_index == broker.metadata.creation_index(header.topic):
             holder = Holder(header.consumer_group, header.client_id or "")
             broker.begin_queue(holder, header.topic, header.queue_id, offset)
-    elif broker.node.may_commit(*key, offset) and not broker.modes.undoes_pops(key, offset):
+    elif broker.node.may_commit(*key, offset) and broker.modes.admits_commit(
+        key, connection, offset
+    ):
         is_known = topics.find_group(broker.metadata.groups, header.consumer_group) is not None
         is_member = broker.clients.consumer_group(header.consumer_group) is not None
         if not is_known or not (is_member or command.is_oneway):

@@ -91,7 +91,7 @@ def _start(
     if (
         header.sys_flag & COMMIT_BIT
         and broker.node.may_commit(group, topic, queue_id, offset)
-        and not broker.modes.undoes_pops(GroupQueue(group, topic, queue_id), offset)
+        and broker.modes.admits_commit(GroupQueue(group, topic, queue_id), connection, offset)
     ):
         broker.commit_offsets(group, topic, {queue_id: offset})
     return Pull(broker, connection, command, header, checked).run(connection, command)
@@ -148,14 +148,18 @@ class Pull:
             member = broker.clients.member(group, connection)
             # A held pull may outlast its lock, which is no fault of the member.
             if not broker.modes.admits_pull(queue, member, may_reject=not self._deadline_ms):
-                return self._respond_without_lock()
+                broker.modes.note_offset(queue, member, self._offset)
+                return self._respond_without_lock(_WITHOUT_LOCK_S)
+            if (offset := broker.modes.next_offset(queue, member, self._offset)) > self._offset:
+                self._offset = offset
+                return self._respond_without_lock(0)
             self._popped = broker.popped.keys.handed_over(queue)
         holder = marked_holder(broker, connection, group, topic, queue_id)
         return self._find() if holder is None else self._run_marked(holder)
 
-    async def _respond_without_lock(self) -> None:
+    async def _respond_without_lock(self, delay_s: float) -> None:
         """Unlike an error, an empty response sends the member from a follower to the leader."""
-        await asyncio.sleep(_WITHOUT_LOCK_S)
+        await asyncio.sleep(delay_s)
         broker, header = self._broker, self._header
         group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
         ends = broker.reader.min_offset(topic, queue_id), broker.reader.max_offset(topic, queue_id)

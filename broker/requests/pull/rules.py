@@ -12,6 +12,7 @@ from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.pull import PullMessageRequest
@@ -103,7 +104,12 @@ def needs_lock(broker: RequestContext, connection: Connection, header: PullMessa
     known = broker.clients.consumer_group(group)
     if known is None or connection not in known.members:
         return bool(flags & SUSPEND_BIT) and broker.clients.has_pullers(group, header.topic)
-    return bool(flags & SUSPEND_BIT) or known.consume_type != "CONSUME_ACTIVELY"
+    member = known.members[connection]
+    # After a failed pull, ledgermq's members clear the flag but keep the time.
+    waits = flags & SUSPEND_BIT or (
+        member.language == OWN_LANGUAGE and header.suspend_timeout_millis
+    )
+    return not member.is_idle and bool(waits or not member.polls)
 
 
 def hold_ms(config: BrokerConfig, header: PullMessageRequest) -> int:

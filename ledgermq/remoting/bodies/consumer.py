@@ -14,9 +14,10 @@ MAX_HANDLERS: Final = 64
 
 
 class ConsumerIdList(Body):
-    """Reply of 38."""
+    """Reply of 38; ledgermq adds `lmq_idle`, the members that have never polled."""
 
     consumer_id_list: list[str] = []
+    lmq_idle: list[str] | None = None
 
 
 class GroupList(Body):

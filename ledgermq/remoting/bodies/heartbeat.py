@@ -57,6 +57,7 @@ class ConsumerData(Body):
 
     Attributes:
         lmq_upgrade: ledgermq; the release that this gRPC client needs to keep order at a shutdown.
+        lmq_has_polled: ledgermq; whether the program of a `PullConsumer` has called `poll`.
     """
 
     group_name: str = ""
@@ -66,6 +67,7 @@ class ConsumerData(Body):
     subscription_data_set: list[SubscriptionData] = []
     unit_mode: bool = False
     lmq_upgrade: str | None = None
+    lmq_has_polled: bool | None = None
 
 
 class HeartbeatData(Body):

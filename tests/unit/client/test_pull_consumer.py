@@ -45,7 +45,21 @@ async def test_queues_are_assigned_when_the_start_returns(pair):
         assert len(c.assigned()) == 4
 
 
+async def test_only_a_commit_stores_the_start_before_the_first_poll(cluster):
+    cluster.put("T", 0, b"x")
+    async with consumer(cluster, start="latest") as c:
+        assert await c.committed(Q0) is None
+        await c.commit()
+        assert (offset(cluster), cluster.broker.count(RequestCode.PULL_MESSAGE)) == (1, 0)
+
+
 class TestPoll:
+    async def test_the_first_call_waits_for_the_first_pulls(self, cluster, monkeypatch):
+        monkeypatch.setattr("ledgermq.client.consumer.pull_consumer._FIRST_POLL_S", 10)
+        cluster.put("T", 0, b"x")
+        async with consumer(cluster) as c:
+            assert await c.poll(timeout=0)
+
     async def test_returns_messages_in_queue_order(self, cluster):
         for i in range(10):
             cluster.put("T", 0, b"%d" % i)
@@ -57,8 +71,7 @@ class TestPoll:
         for i in range(10):
             cluster.put("T", 0, b"%d" % i)
         async with consumer(cluster) as c:
-            await until(lambda: len(c._member.ready.messages) == 10)
-            assert len(await c.poll(max=4)) == 4
+            assert len(await c.poll(max=4, timeout=10)) == 4
             assert len(await c.poll(max=100)) == 6
 
     async def test_returns_nothing_at_the_timeout(self, cluster):
@@ -98,8 +111,7 @@ class TestCommit:
         for i in range(10):
             cluster.put("T", 0, b"%d" % i)
         async with consumer(cluster) as c:
-            await until(lambda: len(c._member.ready.messages) == 10)
-            await c.poll(max=4)
+            await c.poll(max=4, timeout=10)
             assert offset(cluster) is None
             await c.commit()
             assert offset(cluster) == 4

@@ -6,11 +6,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ledgermq import Admin, Consumer, Producer, Retry, SimpleConsumer
+from ledgermq import Admin, Consumer, Producer, PullConsumer, Retry, SimpleConsumer
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import inherited_retries, queue_modes
 from ledgermq.broker.requests.pull import pulls
 from ledgermq.broker.state import order_locks
+from ledgermq.client.consumer import member
 from ledgermq.remoting.bodies.consumer import ConsumerIdList, LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.client import RemotingClient
@@ -74,11 +75,13 @@ class Puller:
 
 
 @asynccontextmanager
-async def pulling(keys: Keys) -> AsyncIterator[Puller]:
+async def pulling(keys: Keys, kind: bytes = b"PASSIVELY") -> AsyncIterator[Puller]:
     puller = Puller(keys)
     try:
         for app in keys.group.apps.values():
-            await puller.ask(heartbeat_request("puller", "CG", "T", pops=False), app)
+            heartbeat = heartbeat_request("puller", "CG", "T", pops=False)
+            heartbeat.body = heartbeat.body.replace(b"PASSIVELY", kind)
+            await puller.ask(heartbeat, app)
         yield puller
     finally:
         await puller.client.close()
@@ -247,6 +250,81 @@ async def test_a_new_leader_keeps_pops_from_a_locked_queue(tmp_path) -> None:
             assert bodies(await puller.pull(0)) == "a1"
             assert not held.done()
         await held  # the member has died with its lock
+
+
+# --- members that poll ----------------------------------------------------------------------------
+
+
+def polling(site: Site) -> PullConsumer:
+    return PullConsumer("jobs", "Orders", site.where, start="earliest")
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+async def test_a_pull_consumer_takes_queues_at_its_first_poll(site: Site, ordered) -> None:
+    worker = SimpleConsumer("jobs", "Orders", site.where, start="earliest", ordered=ordered)
+    async with worker, polling(site) as monitor:
+        queue = (await site.producer.send("Orders", "1", key="a")).queue
+        await monitor.seek("earliest")
+        await worker.ack(*await until(worker.receive))
+        assert (await monitor.read(queue, 0, timeout=1)).messages
+        await site.producer.send("Orders", "2", key="a")
+        assert [m.body for m in await until(monitor.poll)] == [b"2"]
+        assert not await worker.receive(timeout=0.05)
+        await monitor.commit()
+        await monitor.seek(queue, 0)
+        await monitor.commit()
+        assert await monitor.committed(queue) == 0
+        assert [m.body for m in await until(monitor.poll)] == [b"1", b"2"]
+
+
+async def test_a_poll_continues_after_the_leases_of_keys(site: Site) -> None:
+    worker = SimpleConsumer("jobs", "Orders", site.where, start="earliest", ordered=True)
+    async with worker, polling(site) as consumer:
+        await site.producer.send("Orders", "1", key="a")
+        leased = await until(worker.receive)
+        await site.producer.send("Orders", "2", key="a")
+        assert not await consumer.poll(timeout=0)
+        await worker.ack(*leased)
+        await consumer.commit()
+        assert [m.body for m in await until(consumer.poll)] == [b"2"]
+
+
+async def test_an_idle_member_keeps_its_share_only_briefly(site: Site, monkeypatch) -> None:
+    monkeypatch.setattr(member, "_IDLE_SHARES_S", 0.05)
+    await site.admin.create_topic("Orders", queues=4)
+    async with polling(site) as first, polling(site) as second:
+        await until(lambda: len(first.assigned()) == len(second.assigned()) == 2)
+        await first.poll(timeout=0)
+        await until(lambda: len(first.assigned()) == 4)
+        await second.poll(timeout=0)
+        await until(lambda: len(first.assigned()) == 2)
+
+
+async def test_an_older_member_yields_to_pops_until_it_commits(tmp_path) -> None:
+    async with started(tmp_path) as keys, pulling(keys, b"ACTIVELY") as puller:
+        popper = heartbeat_request("popper", "CG", "T", pops=True)
+        await keys.ask(popper)
+        await keys.send("a1")
+        assert not (await puller.pull(0)).body
+        await keys.ack(await keys.pop("a1"), "a1")
+        await puller.commit(0)
+        leaves = {"clientID": "popper", "consumerGroup": "CG"}
+        await keys.ask(request(RequestCode.UNREGISTER_CLIENT, leaves))
+        await keys.send("a2")
+        assert (await puller.pull(0)).ext["nextBeginOffset"] == "1"
+        assert bodies(await puller.pull(1)) == "a2"
+        await keys.ask(popper)
+        await keys.pop("")
+        await puller.commit(2)
+        await keys.send("a3")
+        await keys.pop("")
+        assert bodies(await puller.pull(2)) == "a3"
+
+
+async def test_a_lite_group_rejects_a_member_that_polls(tmp_path) -> None:
+    lite = started(tmp_path, "+lite.bind.topic=T", "+message.type=LITE")
+    async with lite as keys, pulling(keys, b"ACTIVELY") as puller:
+        assert (await puller.pull(0)).code == ResponseCode.NO_PERMISSION
 
 
 # --- rejected pulls -------------------------------------------------------------------------------
