@@ -1,7 +1,8 @@
 """The layouts of a broker's topics, as its request handlers use them."""
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from itertools import islice
 from weakref import WeakValueDictionary
@@ -35,7 +36,11 @@ class Layouts:
         stored: edits the layouts.
         others: all broker groups.
         routes: checks the routes that differ from a layout.
+        switching: the topic of each request that may be changing lite queues now.
+        end_abandoned: see `TopicKeeper`.
     """
+
+    end_abandoned: Callable[[str, TopicLayout], Awaitable[None]]
 
     def __init__(
         self,
@@ -48,6 +53,7 @@ class Layouts:
         self.stored = LayoutStore(node, config.broker_name)
         self.others = others
         self.routes = RouteCheck(self.stored, others)
+        self.switching: list[str] = []
         self._node = node
         self._config = config
         self._clients = clients
@@ -101,6 +107,7 @@ class Layouts:
                 knows_all_locks=self.knows_all_locks,
                 is_unordered=partial(self._is_unordered, topic),
                 on_unordered=partial(self._record_unordered, topic),
+                end_abandoned=lambda layout: self.end_abandoned(topic, layout),
             )
             self._keepers[topic] = keeper, asyncio.get_running_loop().create_task(keeper.run())
 
@@ -119,6 +126,15 @@ class Layouts:
     def switch_lock(self, topic: str) -> asyncio.Lock:
         """Return the lock under which a lite topic's new settings are checked and stored."""
         return self._switch_locks.setdefault(topic, asyncio.Lock())
+
+    @contextmanager
+    def switches(self, topic: str) -> Iterator[None]:
+        """A context in which no leader takes a change of the topic for abandoned."""
+        self.switching.append(topic)
+        try:
+            yield
+        finally:
+            self.switching.remove(topic)
 
     def knows_all_locks(self) -> bool:
         """Whether this node has led for so long that all ordered consumers have locked here."""

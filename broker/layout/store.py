@@ -130,16 +130,25 @@ class LayoutStore:
             return await self.edit_topic(topic, lambda t: t if _has_queues(t) else marked(t))
         return await self.edit_topic(topic, partial(_with_groups, queues=queues))
 
-    async def pause(self, topic: str, seen: Mapping[str, int]) -> list[int]:
+    async def pause(self, step: LayoutChange) -> list[int]:
         """Reject a lite topic's keyed sends for up to `SETTLE_MS`; return its queue ends."""
-        await self.edit_topic(topic, lambda t: layouts.paused(t, seen, wall_ms() + SETTLE_MS))
-        known = self._node.metadata.topics.get(topic)
+        await self.edit_topic(step.topic, lambda t: layouts.paused(t, step, wall_ms() + SETTLE_MS))
+        known = self._node.metadata.topics.get(step.topic)
         return self._ends(known) if known else []
 
-    async def resume(self, step: LayoutChange) -> None:
-        """End a pause; see `layouts.resumed`."""
-        resumed = partial(layouts.resumed, moves_names=step.is_strict)
-        await self.edit_topic(step.topic, lambda t: resumed(t, step.queues, wall_ms() + SETTLE_MS))
+    async def resume(self, step: LayoutChange, *, is_abandoned: bool = False) -> None:
+        """End a pause, unless it has another owner; see `layouts.resumed`."""
+
+        def edit(topic: TopicConfig) -> TopicConfig:
+            layout = layouts.layout_of(topic)
+            has_ended = is_abandoned and not layouts.is_paused(layout)
+            if has_ended or layout.owner not in (UNSET, step.owner):
+                return topic
+            moved_ms = wall_ms() if step.is_strict else 0
+            topic = layouts.resumed(topic, step.queues, wall_ms() + SETTLE_MS, moved_ms=moved_ms)
+            return layouts.with_layout(topic, owner="") if is_abandoned else topic
+
+        await self.edit_topic(step.topic, edit)
 
     def is_lite(self, topic: str) -> bool:
         """Whether a topic exists and is a lite topic."""
@@ -152,7 +161,7 @@ class LayoutStore:
         if not (layout and self.is_lite(topic)):
             return 0
         last_cut = layout.cuts[-1].number if layout.cuts else 0
-        return layout.settles_ms - SETTLE_MS if layout.number > last_cut else 0
+        return (layout.moved_ms or layout.settles_ms - SETTLE_MS) if layout.number > last_cut else 0
 
     async def replace_layout(self, topic: str, old: TopicLayout, new: TopicLayout) -> None:
         """Replace a topic's layout, unless it has changed since `old` was read."""

@@ -3,12 +3,13 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms, wall_ms
-from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.state import layouts
@@ -36,6 +37,8 @@ REWIND_MS = 15_000
 # An ordered consumer locks its queues within 20 s. Java's and Go's unordered ones never say what
 # they are, so a consumer group counts as unordered when its members have had no lock for this long.
 UNLOCKED_MS = 25_000
+# A tool has this time to bring the new settings of a lite topic to all groups.
+TOOL_MS = 3000
 # Interval at which cuts without retained messages are removed.
 EXPIRY_MS = 60_000
 # The same problem is logged again after this time.
@@ -55,6 +58,7 @@ class TopicKeeper:
         knows_all_locks: returns whether every ordered consumer has locked its queues at this node.
         is_unordered: returns whether a consumer group has members, and needs no order now.
         on_unordered: records that in the layout.
+        end_abandoned: ends a change of a lite topic if no leader continues it.
     """
 
     def __init__(
@@ -68,6 +72,7 @@ class TopicKeeper:
         knows_all_locks: Callable[[], bool],
         is_unordered: Callable[[str], bool],
         on_unordered: Callable[[str], Awaitable[None]],
+        end_abandoned: Callable[[TopicLayout], Awaitable[None]],
     ) -> None:
         self._topic = topic
         self._stored = stored
@@ -77,6 +82,7 @@ class TopicKeeper:
         self._knows_all_locks = knows_all_locks
         self._is_unordered = is_unordered
         self._on_unordered = on_unordered
+        self._end_abandoned = end_abandoned
         self._progress = Progress(topic, others)
         self._changed = asyncio.Event()
         # By consumer group, on the clock of `mono_ms`: its last held request, and its last rewind.
@@ -132,6 +138,10 @@ class TopicKeeper:
         if layout.phase is Phase.PUBLISHED and self._is_due(layout):
             settled = replace(layout, phase=Phase.SETTLED)
             await self._stored.replace_layout(self._topic, layout, settled)
+        elif layout.phase is Phase.PUBLISHED and layout.owner:
+            with suppress(PeerError):  # the change runs, or a group has no leader
+                if layouts.is_paused(layout) or mono_ms() - self._settling[1] >= TOOL_MS:
+                    await self._end_abandoned(layout)
         if layout.presumed and self._knows_all_locks():
             await self._stored.edit(
                 self._topic, lambda now: layouts.with_known_order(now, now.presumed, ordered=False)

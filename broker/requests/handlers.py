@@ -13,7 +13,7 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, FastPath, Handler, HandlerResult
 from ledgermq.remoting.registry import ProcessorRegistry
 
-from .admin.lite_queues import adopt_route
+from .admin.lite_queues import adopt_route, end_abandoned
 from .consumers.offset_batcher import store_offsets
 from .consumers.order_lock import remembering_locks
 from .context import RequestContext
@@ -50,6 +50,7 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     registry.add_batched(Code.POP_MESSAGE, partial(pop_frames, broker, gate))
     broker.popped.before_append = partial(join_write, broker)
     broker.layouts.routes.adopt = partial(adopt_route, broker)
+    broker.layouts.end_abandoned = partial(end_abandoned, broker)
     broker.node.pending.watched = broker.waiting_pops.names
     registry.add_batched(Code.ACK_MESSAGE, partial(acknowledge_frames, broker, gate))
     registry.add_batched(Code.UPDATE_CONSUMER_OFFSET, partial(store_offsets, broker, gate))

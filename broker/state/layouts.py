@@ -6,6 +6,7 @@ See docs/adr/0008. Stored layouts are replaced, never modified.
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ledgermq.base.errors import PeerError
@@ -240,32 +241,42 @@ def being_changed(topic: str) -> PeerError:
     )
 
 
-def paused(topic: TopicConfig, seen: Mapping[str, int], settles_ms: int) -> TopicConfig:
+def is_paused(layout: TopicLayout) -> bool:
+    """Whether a change of a lite topic has paused its sends, and that has not settled."""
+    return layout.mark == _PAUSED and layout.phase < Phase.SETTLED
+
+
+def with_layout(topic: TopicConfig, **changes: object) -> TopicConfig:
+    """Return the topic with other fields in its layout."""
+    return replace(topic, stored_layout=replace(layout_of(topic), **changes))
+
+
+def paused(topic: TopicConfig, step: LayoutChange, settles_ms: int) -> TopicConfig:
     """Return the topic with a layout that rejects the sends of all routes until it settles.
 
     Raises:
-        PeerError: 2, another change is in progress, or has replaced the queues that were `seen`.
+        PeerError: 2, another change is in progress, or has replaced the queues of the step.
     """
     layout = layout_of(topic)
-    is_changing = layout.phase < (Phase.SETTLED if layout.mark == _PAUSED else Phase.PUBLISHED)
-    if is_changing or layout.queues != seen:
+    if is_paused(layout) or layout.phase < Phase.PUBLISHED or layout.queues != step.queues:
         raise being_changed(topic.topic_name)
-    return _published(topic, layout.queues, _PAUSED, settles_ms)
+    return with_layout(_published(topic, layout.queues, _PAUSED, settles_ms), owner=step.owner)
 
 
 def resumed(
-    topic: TopicConfig, queues: Mapping[str, int], settles_ms: int, *, moves_names: bool = False
+    topic: TopicConfig, queues: Mapping[str, int], settles_ms: int, *, moved_ms: int = 0
 ) -> TopicConfig:
     """Return the topic with a layout of these queues; if there are none, of its previous ones.
 
-    A change `moves_names` if the topic has had messages. Only such a change counts, and is strict.
+    A change has `moved_ms` if the topic has had messages. Only such a change counts, and is strict.
     """
+    topic = with_layout(topic, is_kept=UNSET) if queues else topic
     queues = queues or layout_of(topic).queues
     published = _published(topic, queues, layout_mark(queues) if queues else 0, settles_ms)
-    if published is topic or not moves_names:
+    if published is topic or not moved_ms:
         return published
-    layout = layout_of(published)
-    return replace(topic, stored_layout=replace(layout, number=layout.number + 1, is_strict=True))
+    number = layout_of(topic).number + 1
+    return with_layout(published, number=number, is_strict=True, moved_ms=moved_ms)
 
 
 def _published(

@@ -58,7 +58,7 @@ from .groups import (
 from .health import group_health, health_of_all
 from .layouts import first_layout
 from .messages import by_offset_id
-from .reordering import reorder_warning, would_reorder
+from .reordering import would_reorder
 from .session import Session, TopicMissingError
 from .session_reads import newest
 from .stuck_keys import StuckKey, stuck_keys
@@ -635,8 +635,7 @@ class Admin:
     # --- internal -----------------------------------------------------------------------------
 
     async def _warn_of_reordering(self, topic: str, queues: Mapping[str, int]) -> None:
-        if await would_reorder(self._session, topic, queues):
-            log.warning("%s", reorder_warning(topic))
+        await would_reorder(self._session, topic, queues, log.warning)
 
     async def _wait_for_route(self, topic: str) -> None:
         """Wait until the name server has the topic: brokers register it after their answer."""

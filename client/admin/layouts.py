@@ -88,8 +88,10 @@ async def first_layout(session: Session, queues: Mapping[str, int]) -> str | Non
     Retired groups are left out: they accept no sends, and may stop at any time.
     """
     used = {name: count for name, count in queues.items() if count}
-    if len(queues) == 1 or not used:
+    if len(queues) == 1:
         return None
+    if not used:  # closing a lite topic at all its groups moves no name
+        return ";".join(f"{name}:0" for name in queues)
     for name in list(used):
         try:
             await session.route(retired_topic(name))

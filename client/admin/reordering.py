@@ -4,7 +4,7 @@ A lite topic has no cuts that could keep the order, so its leaders refuse such a
 of 0.4.0 do not, so this module refuses it before any leader gets the request.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -46,12 +46,18 @@ def moves_keys(total: int, changes: Sequence[QueueChange]) -> bool:
     return total > 0 and any(added) and total + sum(added) > 0
 
 
-async def would_reorder(session: Session, topic: str, queues: Mapping[str, int]) -> bool:
+async def would_reorder(
+    session: Session,
+    topic: str,
+    queues: Mapping[str, int],
+    warn: Callable[[str], None] = lambda _text: None,
+) -> bool:
     """Whether a change moves keys of a topic that holds messages; call it before the change.
 
     Args:
         topic: the topic's name.
         queues: address of a leader -> its number of writable queues after the change.
+        warn: gets the warning, also that for later readers of a lite topic.
 
     Raises:
         AdminError: it would reorder unfinished messages of a lite topic.
@@ -69,8 +75,21 @@ async def would_reorder(session: Session, topic: str, queues: Mapping[str, int])
     except ClientError:
         return False  # the topic is new, or a server fails; then the change reports that itself
     if not is_lite:
-        return is_moved and await _holds_messages(session, topic)
-    await _check_finished(session, topic, route, closes_one=list(queues.values()) == [0])
+        if reorders := is_moved and await _holds_messages(session, topic):
+            warn(
+                f"this change maps keys of {topic} to other queues, so new messages can overtake"
+                " unread ones of the same key. To keep their order, use: mqadmin spreadTopic"
+                f" -t {topic}"
+            )
+        return reorders
+    opens = all(before and count == before.write_queue_nums for before, count in changes)
+    await _check_finished(session, topic, route, may_keep=opens or list(queues.values()) == [0])
+    if await _holds_messages(session, topic):
+        warn(
+            f"this change can map names of the lite topic {topic} to other queues. Later readers"
+            " then get no order across it, and a name with messages in two queues cannot be"
+            " replayed. If you need either, create a new topic instead"
+        )
     return False
 
 
@@ -85,11 +104,11 @@ async def _is_lite(
 
 
 async def _check_finished(
-    session: Session, topic: str, route: TopicRouteData, *, closes_one: bool
+    session: Session, topic: str, route: TopicRouteData, *, may_keep: bool
 ) -> None:
     """Ask all broker groups of a lite topic: a change at one moves the names of the others.
 
-    If the change `closes_one` group, its leader decides: it may never have joined the others.
+    If the change of a permission `may_keep` the layout, the leaders decide.
     """
     if route.lmq_absent:
         down = ", ".join(sorted(route.lmq_absent))
@@ -100,7 +119,7 @@ async def _check_finished(
         group = (await session.call_broker(address, code, header)).field(UNFINISHED_FOR)
         if group is None and await _holds_messages(session, topic):  # a leader of 0.4.0
             raise AdminError(*reorder_problem(topic, ANY_GROUP))
-        if group and not closes_one:
+        if group and not may_keep:
             raise AdminError(*reorder_problem(topic, group))
 
 
@@ -110,11 +129,3 @@ async def _holds_messages(session: Session, topic: str) -> bool:
     except ClientError:
         return True
     return any(queue.max_offset > queue.min_offset for queue in offsets.values())
-
-
-def reorder_warning(topic: str) -> str:
-    """Return the text for a change of which `would_reorder` is true."""
-    return (
-        f"this change maps keys of {topic} to other queues, so new messages can overtake unread"
-        f" ones of the same key. To keep their order, use: mqadmin spreadTopic -t {topic}"
-    )

@@ -53,6 +53,8 @@ async def change(
 ) -> RemotingCommand:
     """Advance a change at this broker group. Change 0 makes no cut; see `LayoutChange`."""
     wanted = LayoutChange.decode(command.body)
+    if not wanted.number and wanted.phase is Phase.SETTLED:
+        await apply_step(broker, wanted)  # a new group changes the topic before it has it
     topic = _topic(broker, wanted.topic)
     if not wanted.number and wanted.phase in {Phase.FENCED, Phase.PUBLISHED}:
         ext = {UNFINISHED_FOR: await apply_step(broker, wanted)}

@@ -2,8 +2,11 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
+from ledgermq.remoting.bodies.layout import LayoutChange, TopicLayout
 from ledgermq.remoting.bodies.lite import ANY_GROUP, UNFINISHED_FOR
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.stats import TopicStatsTable
@@ -26,6 +29,21 @@ async def has_had_messages(broker: RequestContext, name: str, topic: TopicConfig
         return any(_ends(broker, topic))
     answer = await _stats_at(broker, name, topic.topic_name)
     return any(one.max_offset for one in TopicStatsTable.decode(answer.body).offset_table.values())
+
+
+async def has_one_layout(broker: RequestContext, topic: str) -> bool:
+    """Whether all groups are known to have no message from after the topic's only change."""
+    own, question = broker.layouts.stored.get(topic), LayoutChange(topic=topic).encode()
+    with suppress(PeerError):
+        for name in own.queues if own else ():
+            command = request(RequestCode.CHANGE_LAYOUT, body=question)
+            layout = TopicLayout.decode((await broker.layouts.others.ask(name, command)).body)
+            table = TopicStatsTable.decode((await _stats_at(broker, name, topic)).body).offset_table
+            last_ms = max((one.last_update_timestamp for one in table.values()), default=0)
+            if layout.number > 1 or last_ms >= (layout.moved_ms or 1):
+                return False
+        return True
+    return False
 
 
 async def _stats_at(broker: RequestContext, other: str, topic: str) -> RemotingCommand:

@@ -2,8 +2,9 @@
 
 The leader that gets the request pauses the keyed sends at all groups, checks that their messages
 are finished, and resumes the sends with the new layout. So all unfinished messages were placed by
-one layout, also between a tool's requests to the groups. If that leader dies, the pause settles
-like any layout, and the groups follow the route again (`adopt_route`).
+one layout, also between a tool's requests to the groups. If that leader or the tool dies, each
+group takes the layout of the stored settings (`end_abandoned`). If it cannot ask the others, the
+pause settles like any layout, and the group follows the route again (`adopt_route`).
 
 A deletion needs no check: it moves only the names whose messages it deletes.
 """
@@ -12,6 +13,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext, suppress
 from typing import Final
+from uuid import uuid4
 
 from msgspec.structs import replace
 
@@ -19,7 +21,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import layouts
-from ledgermq.broker.state.topics import being_restored
+from ledgermq.broker.state.topics import being_restored, check_queue
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout, layout_mark
 from ledgermq.remoting.bodies.lite import UNFINISHED_FOR, reorder_problem
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
@@ -57,14 +59,15 @@ async def switch_queues(
     """
     for retries_left in range(_BUSY_RETRIES, -1, -1):
         async with broker.layouts.switch_lock(topic.topic_name) if topic.is_lite else nullcontext():
-            try:
-                queues = await _try_switch(broker, topic, planned)
-            except PeerError as e:
-                if e.code != ResponseCode.SYSTEM_BUSY or not retries_left:
-                    raise
-            else:
-                await store(queues)
-                return
+            with broker.layouts.switches(topic.topic_name):
+                try:
+                    queues = await _try_switch(broker, topic, planned)
+                except PeerError as e:
+                    if e.code != ResponseCode.SYSTEM_BUSY or not retries_left:
+                        raise
+                else:
+                    await store(queues)
+                    return
         await asyncio.sleep(_BUSY_S)
 
 
@@ -81,10 +84,15 @@ async def _try_switch(
     queues = _write_queues(others | {me: topic}, retired)
     queues |= {other: count for other, count in planned.items() if other != me}
     stored = [layouts.layout_of(one) for one in groups.values()]
+    is_resized = len({_writable(known), _writable(topic)} - {0}) > 1
+    if known and not is_resized and _moves_none(stored, queues):
+        await broker.layouts.stored.edit(name, lambda layout: replace(layout, is_kept=True))
+        return queues
     if all((one.phase, one.mark) == (Phase.PUBLISHED, layout_mark(queues)) for one in stored):
         return queues  # the tool's request to an earlier group has switched them
     # Any other mark is that of a change whose settings have not reached all groups yet.
     marks = {0, layout_mark(queues), layout_mark(_write_queues(groups, retired))}
+    marks |= {layout_mark(one.queues) for one in stored if one.is_kept}
     if any(one.phase is Phase.PUBLISHED and one.mark not in marks for one in stored):
         raise layouts.being_changed(name)
     if known and not queues.get(me):  # closing moves no name of groups that it has never joined
@@ -92,7 +100,8 @@ async def _try_switch(
         groups[me] = known
         if not (known.is_lite or topic.is_lite) and len(groups) == 1:
             # No subscriber reads this group's messages, so it only ends the old route.
-            await apply_step(broker, LayoutChange(topic=name, phase=Phase.PUBLISHED, queues=queues))
+            owner = layouts.layout_of(known).owner
+            await broker.layouts.stored.resume(LayoutChange(topic=name, queues=queues, owner=owner))
             return queues
     _refuse_unfinished(name, await unfinished_in(broker, groups))
     if not (topic.is_lite or (known and (known.is_lite or not queues.get(me)))):
@@ -103,6 +112,60 @@ async def _try_switch(
         )
     await _pause_and_resume(broker, name, groups, queues)
     return queues
+
+
+def _moves_none(stored: list[TopicLayout], queues: Mapping[str, int]) -> bool:
+    """Whether a topic is closed at all its groups, or opened with the layout that they have."""
+    if not any(queues.values()):
+        return not any(map(layouts.is_paused, stored))
+    is_final = any(one.is_kept or one.phase is Phase.SETTLED for one in stored)
+    return is_final and all(one.mark == layout_mark(queues) for one in stored)
+
+
+def _is_partly_closed(groups: Mapping[str, TopicConfig]) -> bool:
+    """Whether a closed group keeps its names, so that the route must not become the layout."""
+    kept = (one.layout for one in groups.values() if one.layout and one.layout.is_kept)
+    return any(one.queues.get(g) and not _writable(groups[g]) for one in kept for g in groups)
+
+
+async def end_abandoned(broker: RequestContext, name: str, layout: TopicLayout) -> None:
+    """Give this group the layout of the stored settings, after a change that nobody continues.
+
+    Settings are stored only after the check, and no route matches a new layout before all are.
+
+    Raises:
+        PeerError: the change is running, or a leader cannot tell.
+    """
+    step = LayoutChange(topic=name, phase=Phase.SETTLED, queues=layout.queues, owner=layout.owner)
+    involved = {str(layout.owner).rpartition(":")[0], *layout.queues}
+
+    async def other_queues() -> dict[str, int]:
+        for group in involved:
+            await _step_at(broker, group, replace(step, queues={}))
+        return await _checked_queues(broker, name)
+
+    if not layouts.is_paused(layout):
+        if not await other_queues() or broker.layouts.stored.get(name) != layout:
+            return
+        await broker.layouts.stored.pause(step)  # so that a late tool stores no further settings
+    queues = await other_queues()
+    resume = replace(step, queues=queues, is_strict=bool(queues))
+    await broker.layouts.stored.resume(resume, is_abandoned=True)
+
+
+async def _checked_queues(broker: RequestContext, name: str) -> dict[str, int]:
+    """Return the write queues of all groups' settings; none if the layout must keep its own."""
+    known = check_queue(broker.metadata.topics, name, 0)
+    others, failures = await _other_groups(broker, known)
+    _refuse_failures(name, failures)
+    groups, own = others | {broker.config.broker_name: known}, layouts.layout_of(known).queues
+    queues = _write_queues(groups, await _retired(broker, groups))
+    mark = layout_mark(queues)
+    # A group that has got the topic without a check has another layout; see `adopt_route`.
+    new = (groups[group] for group, count in queues.items() if count and group not in own)
+    is_checked = all(layouts.layout_of(one).mark == mark for one in new)
+    is_other = is_checked and mark != layout_mark(own) and not _is_partly_closed(groups)
+    return queues if is_other else {}
 
 
 def _keeps(topic: TopicConfig, queues: Mapping[str, int], without: str) -> bool:
@@ -136,6 +199,12 @@ async def adopt_route(
             f"the route of the lite topic {name} differs from its settings, and would move names."
             " If that lasts, undo wipeWritePerm or brokerPermission",
         )
+    if _is_partly_closed(groups):
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"the lite topic {name} is closed at some of its broker groups, which keep their names."
+            f" Open it at all: mqadmin updateTopicPerm -c CLUSTER -t {name} -p 6",
+        )
     joining = sorted(g for g, count in queues.items() if count and g not in {me, *layout.queues})
     if not joining:
         adopted = replace(layout, queues=queues, mark=mark)
@@ -147,7 +216,8 @@ async def adopt_route(
     elif await unfinished_in(broker, behind):
         problem = "messages are unfinished. Let the consumers finish"
     else:
-        await _pause_and_resume(broker, name, behind, queues)
+        with broker.layouts.switches(name):
+            await _pause_and_resume(broker, name, behind, queues)
         return
     raise PeerError(
         ResponseCode.INVALID_PARAMETER,
@@ -221,7 +291,8 @@ async def _pause_and_resume(
     broker: RequestContext, topic: str, groups: Mapping[str, TopicConfig], queues: dict[str, int]
 ) -> None:
     """Resume with `queues` if every group pauses with all messages finished; else as before."""
-    resume, start_ms = LayoutChange(topic=topic, phase=Phase.PUBLISHED), mono_ms()
+    owner = f"{broker.config.broker_name}:{uuid4().hex}"
+    resume, start_ms = LayoutChange(topic=topic, phase=Phase.PUBLISHED, owner=owner), mono_ms()
 
     def refuse_stalled() -> None:
         if mono_ms() - start_ms > _STALLED_MS:
@@ -230,7 +301,7 @@ async def _pause_and_resume(
 
     async def pause(name: str) -> str:
         seen = layouts.layout_of(groups[name]).queues
-        step = LayoutChange(topic=topic, phase=Phase.FENCED, queues=seen)
+        step = LayoutChange(topic=topic, phase=Phase.FENCED, queues=seen, owner=owner)
         return await _step_at(broker, name, step)
 
     # The first group admits only one of concurrent changes. So it gets one resume, and only after
@@ -248,7 +319,7 @@ async def _pause_and_resume(
         resume.queues, resume.is_strict = queues, is_used
     finally:
         await asyncio.gather(*(_repeat_step(broker, name, resume) for name in asked))
-        with suppress(PeerError):  # its pause ends when the layout settles
+        with suppress(PeerError):  # its leader ends the pause then
             await _step_at(broker, first, resume)
     refuse_stalled()
 
@@ -268,17 +339,22 @@ async def _step_at(broker: RequestContext, name: str, step: LayoutChange) -> str
     if name == broker.config.broker_name:
         return await apply_step(broker, step)
     command = request(RequestCode.CHANGE_LAYOUT, body=step.encode())
-    from_java = {ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
-    answer = await broker.layouts.others.ask(name, command, from_java)
+    accepted = {ResponseCode.REQUEST_CODE_NOT_SUPPORTED}  # from Java's brokers
+    if step.phase is Phase.SETTLED:
+        accepted.add(ResponseCode.TOPIC_NOT_EXIST)
+    answer = await broker.layouts.others.ask(name, command, accepted)
     return answer.field(UNFINISHED_FOR) or ""
 
 
 async def apply_step(broker: RequestContext, step: LayoutChange) -> str:
-    """Pause or resume the keyed sends at this group; a pause returns `unfinished_for`."""
+    """Apply a `LayoutChange` of a lite topic at this group; a pause returns `unfinished_for`."""
     if step.phase is Phase.FENCED:
-        ends = await broker.layouts.stored.pause(step.topic, step.queues)
+        ends = await broker.layouts.stored.pause(step)
         return unfinished_before(broker, step.topic, ends)
-    await broker.layouts.stored.resume(step)
+    if step.phase is Phase.PUBLISHED:
+        await broker.layouts.stored.resume(step)
+    elif step.topic in broker.layouts.switching:
+        raise layouts.being_changed(step.topic)
     return ""
 
 

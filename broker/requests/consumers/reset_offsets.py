@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.broker.requests.admin.lite_backlog import has_one_layout
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
@@ -106,6 +107,7 @@ async def _store(broker: RequestContext, offsets: FlatOffsets) -> None:
 
 async def _refuse_reordering(broker: RequestContext, offsets: FlatOffsets) -> None:
     """Refuse to move an ordered group to before a change of a lite topic's queues."""
+    harmless: set[str] = set()
     for (group, topic, queue_id), offset in offsets.items():
         await budget.pause()
         settings = broker.metadata.groups.get(group)
@@ -113,6 +115,9 @@ async def _refuse_reordering(broker: RequestContext, offsets: FlatOffsets) -> No
         if not (is_ordered and (moved_ms := broker.layouts.stored.names_moved_ms(topic))):
             continue
         if offset < await broker.reader.offset_by_time(topic, queue_id, moved_ms, upper=False):
+            if topic in harmless or await has_one_layout(broker, topic):
+                harmless.add(topic)
+                continue
             raise PeerError(
                 ResponseCode.INVALID_PARAMETER,
                 f"the queues of the lite topic {topic} have changed since that position, so {group}"

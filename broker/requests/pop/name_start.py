@@ -12,8 +12,9 @@ from ledgermq.broker.delivery.keys.rows import Row
 from ledgermq.broker.delivery.keys.table import KeyTable
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.layouts import layout_of
-from ledgermq.remoting.bodies.lite import NameStart
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.bodies.lite import NameStart, Subscribed, SubscribeRequest
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import request
 from ledgermq.remoting.key_queues import queue_of_key
 
 from .key_reads import place_of
@@ -34,8 +35,8 @@ async def move_name(broker: RequestContext, group: str, name: str, start: NameSt
         start: None: the first message that can be repeated in order.
 
     Raises:
-        PeerError: the offset is beyond the name's end, the start is before a change that gave the
-            name another queue, or the group has no room for rows.
+        PeerError: the offset is beyond the name's end, the name may have messages in two queues
+            from the start on, or the group has no room for rows.
     """
     topic = broker.metadata.topics[broker.metadata.groups[group].lite_topic]
     layout, me = layout_of(topic), broker.config.broker_name
@@ -44,6 +45,18 @@ async def move_name(broker: RequestContext, group: str, name: str, start: NameSt
     for queue_id in sorted(range(topic.read_queue_nums), key=lambda i: (me, i) == present):
         left_ms = layout.settles_ms if layout.number and present != (me, queue_id) else 0
         await _Move(broker, GroupQueue(group, topic.topic_name, queue_id), name).run(start, left_ms)
+
+
+async def has_messages(
+    broker: RequestContext, find: SubscribeRequest, name: str, skipped_id: int = -1
+) -> bool:
+    """Whether a name has a message at this broker group, outside of one queue."""
+    topic = broker.metadata.topics.get(find.topic)
+    for queue_id in range(topic.read_queue_nums if topic and topic.is_lite else 0):
+        move = _Move(broker, GroupQueue(find.consumer_group, find.topic, queue_id), name)
+        if queue_id != skipped_id and await move.has_message(find.start.value if find.start else 0):
+            return True
+    return False
 
 
 class _Move:
@@ -66,10 +79,11 @@ class _Move:
         start, end = wanted or NameStart(), await self._scan()
         found = await self._search(start, end)
         from_ms = start.value if start.by == "time" else 0
-        if any(from_ms <= stored_ms < left_ms for _, stored_ms in found):
+        has_left = any(from_ms <= stored_ms < left_ms for _, stored_ms in found)
+        if has_left and (elsewhere := await self._find_elsewhere(from_ms)):
             if wanted is None:
                 return
-            raise self._has_left(found[-1][1])
+            raise self._has_left(elsewhere, found[-1][1])
         if start.by == "offset" and 0 < len(found) < start.value:
             problem = f"{self._name} has {len(found)} messages, so it has no offset {start.value}"
             raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
@@ -90,6 +104,28 @@ class _Move:
             table.put(self._name, row)
             await self._keys.stored(self._queue, table)
 
+    async def has_message(self, from_ms: int) -> bool:
+        """Whether the name has a message in this queue that was stored at this time or later."""
+        end = self._broker.reader.max_offset(*self._queue[1:])
+        found = await self._search(NameStart(by="tail", value=1), end)
+        return bool(found) and found[-1][1] >= from_ms
+
+    async def _find_elsewhere(self, from_ms: int) -> str:
+        """Return why the name may have messages in another queue since a time; else ""."""
+        broker, name, (group, topic, queue_id) = self._broker, self._name, self._queue
+        find = SubscribeRequest(consumer_group=group, topic=topic, action="find")
+        find.names, find.start = {name: True}, NameStart(by="time", value=from_ms)
+        is_found = await has_messages(broker, find, name, queue_id)
+        layout = broker.layouts.stored.get(topic)
+        for other in layout.queues.keys() - {broker.config.broker_name} if layout else ():
+            command = request(RequestCode.SUBSCRIBE_NAMES, body=find.encode())
+            try:
+                answer = await broker.layouts.others.ask(other, command)
+            except PeerError as e:
+                return f"{other} cannot tell whether it has messages there ({e.remark})"
+            is_found |= Subscribed.decode(answer.body).names != {name: False}
+        return "it has messages in both" if is_found else ""
+
     def _table(self) -> KeyTable:
         """Return the table, for a change before the next wait."""
         broker, queue = self._broker, self._queue
@@ -100,11 +136,11 @@ class _Move:
             raise self._try_again()
         return self._keys.table(queue) or KeyTable(broker.popped.position(queue) or 0)
 
-    def _has_left(self, last_ms: int) -> PeerError:
+    def _has_left(self, reason: str, last_ms: int) -> PeerError:
         return PeerError(
             ResponseCode.INVALID_PARAMETER,
-            f"{self._name} has got another queue of {self._queue.topic}, so this start would"
-            " reorder its messages. Another broker group may have moved it already: subscribe"
+            f"{self._name} has got another queue of {self._queue.topic}, and {reason}, so this"
+            " start could reorder them. Another broker group may have moved it already: subscribe"
             f" again at a time after {last_ms} ms since 1970, or at the name's end",
         )
 

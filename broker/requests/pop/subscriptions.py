@@ -29,7 +29,7 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import lite_name_problem
 
 from .key_settings import check_binding, enable, outdated_copy, put_claims
-from .name_start import move_name
+from .name_start import has_messages, move_name
 from .rules import check_reader
 
 _CLAIMS_AT_ONCE: Final = 500
@@ -42,6 +42,9 @@ async def subscribe(
     """Change or restore the names of a client."""
     body = SubscribeRequest.decode(command.body)
     await broker.popped.ready()
+    if body.action == "find":
+        found = {name: await has_messages(broker, body, name) for name in islice(body.names, 1)}
+        return response(ResponseCode.SUCCESS, body=Subscribed(names=found).encode())
     group = _checked(broker, body)
     if not group.has_subscribers:
         return response(ResponseCode.SUCCESS, body=Subscribed(names={}).encode())

@@ -14,7 +14,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, get_value, put_value
-from ledgermq.client.admin.reordering import reorder_warning, would_reorder
+from ledgermq.client.admin.reordering import would_reorder
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import delete_topic as delete_everywhere
 from ledgermq.client.admin.topics import put_topic
@@ -112,8 +112,7 @@ async def update_topic(
 
 async def warn_of_reordering(session: Session, topic: str, queues: Mapping[str, int]) -> None:
     """Warn if these numbers of writable queues, by leader's address, would reorder keys."""
-    if await would_reorder(session, topic, queues):
-        output.warn(reorder_warning(topic))
+    await would_reorder(session, topic, queues, output.warn)
 
 
 def _apply(

@@ -9,8 +9,9 @@ from msgspec.structs import replace
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, TOPIC, chosen_leaders
+from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, delete_value, get_value, put_value
-from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
+from ledgermq.client.admin.reordering import would_reorder, writable_queues
 from ledgermq.client.admin.topics import put_topic, topic_config
 from ledgermq.client.errors import AdminError
 
@@ -45,14 +46,17 @@ async def update_topic_perm(
                 f"{broker_addr or cluster} has no topic {topic}", "List topics: mqadmin topicList"
             )
         queues = {a: writable_queues(t.write_queue_nums, int(perm)) for a, t in settings.items()}
-        if await would_reorder(session, topic, queues):
-            output.warn(reorder_warning(topic))
+        await would_reorder(session, topic, queues, output.warn)
+        layout = None
+        if cluster and any(one.is_lite for one in settings.values()):
+            named = (await session.leaders(cluster)).items()
+            layout = await first_layout(session, {n: queues[a] for n, a in named if a in queues})
         for addr, known in settings.items():
             if known.perm == int(perm):
                 output.warn(f"new perm equals to the old one! ({addr})")
                 continue
             new = replace(known, perm=int(perm))
-            await put_topic(session, addr, new)
+            await put_topic(session, addr, new, layout=layout)
             changed.append({"brokerAddr": addr, "from": known.perm, "to": int(perm)})
             if not common.as_json:
                 output.print_line(

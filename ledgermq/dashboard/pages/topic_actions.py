@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.groups import groups_of
+from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.reordering import would_reorder, writable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
 from ledgermq.client.admin.topics import put_topic, topic_configs
@@ -126,14 +127,19 @@ async def change(ask: Ask) -> Done:
         leaders[b]: config for b, config in (await topic_configs(ask.session, name)).items()
     }
     permissions = {leader: ask.number("permission", c.perm) for leader, c in settings.items()}
-    await _check_order(ask, name, {a: writable_queues(queues, p) for a, p in permissions.items()})
+    counts = {a: writable_queues(queues, p) for a, p in permissions.items()}
+    await _check_order(ask, name, counts)
+    layout = None
+    if any(config.is_lite for config in settings.values()):
+        named = {broker: counts[a] for broker, a in leaders.items() if a in counts}
+        layout = await first_layout(ask.session, named)
     for leader, config in settings.items():
         reads = max(queues, config.read_queue_nums)
         closing |= reads > queues
         new = replace(
             config, write_queue_nums=queues, read_queue_nums=reads, perm=permissions[leader]
         )
-        await put_topic(ask.session, leader, new)
+        await put_topic(ask.session, leader, new, layout=layout)
     return Done(ask.t("queues_closing" if closing else "topic_changed", name=name))
 
 

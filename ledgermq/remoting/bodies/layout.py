@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final
 
+from msgspec import UNSET, UnsetType
+
 from .base import Body
 from .stats import MessageQueue
 
@@ -67,6 +69,9 @@ class TopicLayout(Body):
         cuts: oldest first.
         passed: ordered consumer group -> number of the last cut that it has passed.
         presumed: those of these consumer groups that may be unordered.
+        owner: that of the last pause of a lite topic, see `LayoutChange`; "" if it was abandoned.
+        is_kept: a lite topic was closed or opened at all groups with this layout.
+        moved_ms: when the last change moved names of a lite topic, ms since 1970.
     """
 
     number: int = 0
@@ -78,6 +83,9 @@ class TopicLayout(Body):
     cuts: list[Cut] = []
     passed: dict[str, int] = {}
     presumed: list[str] = []
+    owner: str | UnsetType = UNSET
+    is_kept: bool | UnsetType = UNSET
+    moved_ms: int | UnsetType = UNSET
 
 
 class LayoutChange(Body):
@@ -86,11 +94,13 @@ class LayoutChange(Body):
     Number 0 requests the layout, after adding the broker groups in `queues` without a cut.
     With FENCED it pauses the keyed sends of a lite topic instead, if its layout still has `queues`.
     With PUBLISHED it resumes them with `queues`, or with the previous ones; `is_strict` then says
-    that the topic has had messages. 0.4.0 ignores the phase of number 0.
+    that the topic has had messages. With SETTLED it fails while the leader is changing the topic.
+    0.4.0 ignores the phase of number 0.
 
     Attributes:
         queues, is_strict: see `TopicLayout`.
         ends: for CUT those of the brokers that cannot take part, for OPEN those of all.
+        owner: "broker name:unique text" of the leader's change that pauses or resumes.
     """
 
     topic: str = ""
@@ -99,6 +109,7 @@ class LayoutChange(Body):
     queues: dict[str, int] = {}
     is_strict: bool = False
     ends: QueueEnds = {}
+    owner: str | UnsetType = UNSET
 
 
 class LayoutPlan(Body):

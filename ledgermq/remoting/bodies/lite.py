@@ -34,7 +34,7 @@ CROSSING_MS: Final = 5000
 # Values of a request beside its names.
 _OTHER_VALUES: Final = 100
 
-Action = Literal["add", "remove", "replace", "restore"]
+Action = Literal["add", "remove", "replace", "restore", "find"]
 
 
 def reorder_problem(topic: str, group: str) -> tuple[str, str]:
@@ -65,6 +65,7 @@ class SubscribeRequest(Body):
 
     Attributes:
         action: "restore" offers the copy to the leader, which keeps the newer of both.
+            With "find", another leader asks whether one name has messages since the time `start`.
         names: False, with "restore": another client has taken the name.
         version: that of the copy. The response is code 25 if the leader needs a "restore" first.
         start: with "add"; None: the names continue where the consumer group is.

@@ -7,12 +7,14 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from ledgermq import Admin, BrokerRefused, NoLeader, Producer, TopicNotFound
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.layout import store
+from ledgermq.broker.layout import store, topic_keeper
 from ledgermq.broker.requests.admin import lite_queues
+from ledgermq.broker.state import layouts
 from ledgermq.client.admin.topics import put_topic
 from ledgermq.client.errors import AdminError
 from ledgermq.client.result import MessageQueue
@@ -422,3 +424,107 @@ async def test_a_change_finds_a_leader_that_has_moved_since_the_last_change(tmp_
         await uses_the_route(old, 5)
         others._leaders["Z"] = f"127.0.0.1:{free_ports(1)[0]}"
         assert (await others.ask("Z", request(RequestCode.GET_TOPIC_CONFIG, {"topic": "T"}))).body
+
+
+async def permit(chat: Chat, perm: str) -> None:
+    done = await mqadmin("updateTopicPerm", "-n", chat.where, "-c", CLUSTER, "-t", "T", "-p", perm)
+    assert done.code == 0, done.err
+
+
+@pytest.mark.parametrize("settle_ms", [0, store.SETTLE_MS])
+async def test_all_groups_close_and_open_with_unfinished_messages(tmp_path, monkeypatch, settle_ms):
+    monkeypatch.setattr(store, "SETTLE_MS", settle_ms)
+    async with running(tmp_path) as (chat, other, old), Admin(chat.where) as admin:
+        before = await queues_of(old)
+        await permit(chat, "4")
+        assert "would overtake" in (await other.ask(topic_request("T", 2), 29)).remark
+        with pytest.raises(AdminError, match="would overtake"):
+            await admin.create_topic("T", queues=3, writable=True)
+        await admin.create_topic("T", writable=True)
+        await admin.create_topic("T", writable=False)
+        await permit(chat, "6")
+        await routed(chat, old)
+        assert await queues_of(old) == before
+        await chat.ask(send_request("T", b"from a classic producer", 0))
+
+
+async def test_a_tool_that_dies_while_it_closes_all_groups_moves_no_name(tmp_path, monkeypatch):
+    monkeypatch.setattr(store, "SETTLE_MS", 0)
+    async with running(tmp_path) as (chat, other, old):
+        before, close = await queues_of(old), topic_request("T", 2, 4)
+        close.ext["layout"] = f"{GROUP}:0;Z:0"
+        await other.ask(close)
+        await routed(chat, old)
+        with pytest.raises(NoLeader, match="Open it at all"):
+            await queues_of(old)
+        await permit(chat, "6")
+        assert await queues_of(old) == before
+
+
+async def test_names_without_later_messages_are_replayed_after_a_change(tmp_path):
+    async with running(tmp_path) as (chat, _, old), chat.consumer() as consumer:
+        done = await mqadmin("updateTopic", "-n", chat.where, "-c", CLUSTER, "-t", "T", "-w", "5")
+        assert "create a new topic" in done.err
+        for n in range(8):
+            await consumer.subscribe(f"session-{n}", offset=0)
+            await takes(consumer, "x")
+        async with Admin(chat.where) as admin:
+            assert not any((await admin.reset("CG", "T", "earliest")).values())
+        await uses_the_route(old, 10)
+
+
+async def test_a_replay_depends_on_the_messages_at_other_groups(tmp_path):
+    async with running(tmp_path) as (chat, other, old), chat.consumer() as consumer:
+        moved = (f"session-{n}" for n, q in enumerate(await queues_of(old)) if q.broker_name == "Z")
+        quiet, active, *_ = list(moved)
+        await finish(chat)
+        await other.ask(topic_request("T", 2, perm=4))
+        await old.send("T", "y", key=active)
+        await consumer.subscribe(quiet, offset=0)
+        await takes(consumer, "x x")
+        with pytest.raises(BrokerRefused, match="messages in both"):
+            await consumer.subscribe(active, offset=0)
+
+
+@pytest.mark.parametrize("steps", [1, 2, 3, 4])
+async def test_sends_continue_after_the_leader_of_a_change_has_died(tmp_path, monkeypatch, steps):
+    """It dies after so many of its two pauses and two resumes."""
+    monkeypatch.setattr(store, "SETTLE_MS", 600_000)
+    monkeypatch.setattr(topic_keeper, "TOOL_MS", 0)
+    pause = LayoutChange(topic="T", phase=Phase.FENCED, queues={GROUP: 2, "Z": 2}, owner="Z:dead")
+    resume = LayoutChange(topic="T", phase=Phase.PUBLISHED, queues={GROUP: 2, "Z": 3})
+    resume.owner = pause.owner
+    async with running(tmp_path) as (chat, other, old):
+        order = [(chat, pause), (other, pause), (other, resume), (chat, resume)]
+        (await other.group.leader()).requests.layouts.switching.append("T")
+        for group, step in order[:steps]:
+            await group.ask(request(RequestCode.CHANGE_LAYOUT, body=step.encode()))
+        first = (await chat.group.leader()).requests
+        with pytest.raises(PeerError, match="another command"):
+            await lite_queues.end_abandoned(first, "T", first.layouts.stored.get("T"))
+        await other.group.stop()
+        await other.group.start()
+        await until(lambda: first.layouts.stored.get("T").owner == "")
+        await chat.ask(request(RequestCode.CHANGE_LAYOUT, body=resume.encode()))  # it comes late
+        await routed(chat, old)
+        await uses_the_route(old, 4)
+
+
+async def test_sends_continue_after_a_tool_has_changed_only_one_group(tmp_path, monkeypatch):
+    monkeypatch.setattr(topic_keeper, "TOOL_MS", 0)
+    async with running(tmp_path) as (chat, _, old):
+        change = topic_request("T", 3)
+        change.ext["layout"] = f"{GROUP}:3;Z:3"
+        await chat.ask(change)
+        await uses_the_route(old, 5)
+
+
+async def test_a_pause_that_its_leader_has_just_ended_is_not_abandoned(tmp_path, monkeypatch):
+    monkeypatch.setattr(topic_keeper, "TOOL_MS", 600_000)
+    async with running(tmp_path) as (chat, _, _):
+        change, broker = topic_request("T", 3), (await chat.group.leader()).requests
+        change.ext["layout"] = f"{GROUP}:3;Z:3"
+        await chat.ask(change)
+        resumed = broker.layouts.stored.get("T")
+        await lite_queues.end_abandoned(broker, "T", replace(resumed, mark=layouts._PAUSED))
+        assert broker.layouts.stored.get("T") == resumed
