@@ -285,6 +285,8 @@ class Member(Inbox[Received]):
     async def _may_pull(self, queue: MessageQueue) -> None:
         """Wait for the first poll, and until the leader keeps pops from moving the offset."""
         if self._options.active and queue.broker_name not in self._announced:
+            if self.is_idle:  # this commits "latest", so that a restart skips no message
+                await self._start_offsets.first_offset(queue, _MEMBERS_TIMEOUT_MS)
             await self._has_polled.wait()
             own = [self._consumer_data()]
             body = HeartbeatData(client_id=self.instance.client_id, consumer_data_set=own).encode()
@@ -505,8 +507,6 @@ class Member(Inbox[Received]):
             queue.committed = None  # a failed commit may be stored too
             await self.calls.commit(assignment.queue, offset, max(deadline_ms - mono_ms(), 1))
             queue.committed = offset
-        elif queue is None and self.is_idle:
-            await self._start_offsets.first_offset(assignment.queue, timeout_ms)  # commits "latest"
 
     async def _commit_at_close(self, assignment: Assignment) -> None:
         if not self.ready.is_ordered:

@@ -45,11 +45,10 @@ async def test_queues_are_assigned_when_the_start_returns(pair):
         assert len(c.assigned()) == 4
 
 
-async def test_only_a_commit_stores_the_start_before_the_first_poll(cluster):
+async def test_stores_the_start_but_pulls_nothing_before_the_first_poll(cluster):
     cluster.put("T", 0, b"x")
     async with consumer(cluster, start="latest") as c:
-        assert await c.committed(Q0) is None
-        await c.commit()
+        await until(lambda: c.committed(Q0))
         assert (offset(cluster), cluster.broker.count(RequestCode.PULL_MESSAGE)) == (1, 0)
 
 
