@@ -84,8 +84,12 @@ class Cuts:
     async def _pause(self, replica: "GroupEngine", topic: str, layout: TopicLayout) -> None:
         """Pause and resume a topic, as the change of a lite topic does; some of these count."""
         stored = layout_store(self._group, replica.node)
-        await stored.pause(topic, layout.queues)
-        await stored.resume(LayoutChange(topic=topic, is_strict=bool(layout.number % 2)))
+        is_abandoned = layouts.is_paused(layout)
+        owner = layout.owner if is_abandoned else f"{_ME}:{replica.term}"
+        if not is_abandoned:
+            await stored.pause(LayoutChange(topic=topic, queues=layout.queues, owner=owner))
+        resume = LayoutChange(topic=topic, is_strict=bool(layout.number % 2), owner=owner)
+        await stored.resume(resume, is_abandoned=is_abandoned)
         self._group.operations["topics paused"] += 1
 
     def _check_cut(self, replica: "GroupEngine", key: _CutKey, cut: Cut) -> None:
