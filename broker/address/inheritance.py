@@ -16,12 +16,18 @@ from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state.clients import INHERITED_MS, HeartbeatChange
 from ledgermq.remoting.bodies.known_consumers import KnownConsumers
+from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.codes import RequestCode
 
 from .other_nodes import OtherNodes
 
 _AWAIT_NODES_S = 0.05
 _COPY_AGAIN_S = 1.0
+# A large copy delays sends. While no member changes, only its heartbeat times age, so it is kept.
+_KEEP_MS_PER_MEMBER = 10
+_MAX_KEEP_MS = 10_000
+# A key in a node's status; its value changes with the node's consumers.
+_VERSION = "consumersVersion"
 
 
 class Inheritance(BrokerService):
@@ -32,6 +38,8 @@ class Inheritance(BrokerService):
         self._node = node
         self._others = OtherNodes(self._sources, tls, broker.access.sign)
         self._has_copy = False
+        self._copied_version = ""
+        self._kept_until_ms = 0
         self._tasks: list[asyncio.Task[None]] = []
 
     @override
@@ -42,6 +50,10 @@ class Inheritance(BrokerService):
     async def close(self) -> None:
         await cancel_all(*self._tasks)
         await self._others.close()
+
+    @override
+    def status(self) -> dict[str, str]:
+        return {_VERSION: f"{self._broker.engine.term}.{self._broker.clients.changes}"}
 
     def _sources(self) -> list[str]:
         """Return the nodes to ask.
@@ -60,16 +72,28 @@ class Inheritance(BrokerService):
             if not (self._has_copy or self._sources()):
                 await asyncio.sleep(_AWAIT_NODES_S)
                 continue
-            if bodies := await self._others.ask_all(RequestCode.GET_KNOWN_CONSUMERS):
-                with suppress(LedgerMQError):
-                    self._take(bodies)
+            with suppress(LedgerMQError):
+                await self._copy()
             await asyncio.sleep(_COPY_AGAIN_S)
         await self._others.close()
+
+    async def _copy(self) -> None:
+        version, now_ms = "", self._broker.manager.now_ms()
+        if now_ms < self._kept_until_ms:
+            for body in await self._others.ask_all(RequestCode.GET_BROKER_RUNTIME_INFO):
+                version = KVTable.decode(body).table.get(_VERSION, "")
+        if version and version == self._copied_version:
+            return
+        if bodies := await self._others.ask_all(RequestCode.GET_KNOWN_CONSUMERS):
+            self._take(bodies)
+            self._copied_version = version or self._copied_version
 
     def _take(self, bodies: list[bytes]) -> None:
         clients, manager = self._broker.clients, self._broker.manager
         groups = [group for body in bodies for group in KnownConsumers.decode(body).groups]
         clients.inherit(KnownConsumers(groups=groups), manager.now_ms())
         self._has_copy = True
+        keep_ms = _KEEP_MS_PER_MEMBER * sum(len(group.members) for group in groups)
+        self._kept_until_ms = manager.now_ms() + min(keep_ms, _MAX_KEEP_MS)
         if self._node.ready:  # members may have computed their shares from a shorter list
             manager.notify(HeartbeatChange(list(clients.inherited)))

@@ -1,10 +1,11 @@
 """After the loss of a node the leader wakes the consumers whose pulls are lost, and no others."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
-from ledgermq.broker.address import wake_up
+from ledgermq.broker.address import inheritance, wake_up
 from ledgermq.broker.address.service import GroupAddress
 from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -143,6 +144,30 @@ async def test_a_node_that_leads_soon_after_its_start_knows_and_wakes_the_consum
     leaving = {"clientID": "client-1", "consumerGroup": "CG"}
     await second.ask(request(RequestCode.UNREGISTER_CLIENT, leaving))
     assert await first.members() == ["client-0"]
+
+
+async def test_many_consumers_are_copied_again_only_after_a_change(group, monkeypatch):
+    monkeypatch.setattr(inheritance, "_KEEP_MS_PER_MEMBER", 10_000)
+    monkeypatch.setattr(inheritance, "_COPY_AGAIN_S", 0.02)
+    leader, followers = await group.leader(), await group.followers()
+
+    async def copied(count):
+        await until(lambda: all(len(f.clients.consumer_ids("CG")) == count for f in followers))
+
+    source = service_of(leader, inheritance.Inheritance)
+    consumers = [Consumer(f"client-{n}", leader.config.address, "GO", None) for n in range(2)]
+    for count, consumer in enumerate(consumers, 1):
+        await consumer.heartbeat([consumer.address])
+        await copied(count)
+    monkeypatch.setattr(source, "status", polls := Mock(wraps=source.status))
+    monkeypatch.setattr(leader.clients, "export", copies := Mock(wraps=leader.clients.export))
+    await until(lambda: polls.call_count > 10)
+    assert copies.call_count <= len(followers)
+    before = source.status()
+    for consumer in consumers:
+        await consumer.close()
+    await copied(0)
+    assert source.status() != before
 
 
 async def test_a_stopping_node_still_lists_the_members(group, join):
