@@ -1,0 +1,1 @@
+"""Generated ordinary use, compared with the last release; docs/internals/testing.md, "Stories"."""

@@ -1,0 +1,110 @@
+"""Plays generated stories, compares each failure with the last release, and shrinks it."""
+
+import math
+import random
+import signal
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count, islice
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+
+from tests.support.releases import RELEASES
+
+from .generator import generate
+from .model import Violation
+from .shrinking import shrink_story
+from .stage import Stage
+from .story import Step, parse, to_text
+
+_PASSES = 3
+
+
+class Failure(NamedTuple):
+    name: str
+    steps: list[Step]
+    violations: list[Violation]
+    verdict: str
+
+    def report(self, path: Path) -> None:
+        notes = (
+            self.verdict,
+            *(f"{rule}: {' '.join(text.split())}" for rule, text in self.violations),
+        )
+        text = "".join(f"# {note}\n" for note in notes) + to_text(self.steps)
+        path.write_text(text)
+        print(f"{path}\n{text}", flush=True)
+
+
+def compare(steps: list[Step], released: Stage) -> str:
+    for _ in range(_PASSES):
+        if found := released.play(steps):
+            return f"the last release fails too: {found[0].rule}"
+    return f"REGRESSION: the last release passes {_PASSES} times"
+
+
+@click.command(help=__doc__, context_settings={"show_default": True})
+@click.argument("files", nargs=-1, type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option("--minutes", default=10.0, help="Start generated stories for this long.")
+@click.option("--seed", type=int, help="The first seed; by default a random one.")
+@click.option("--seeds", type=int, help="Play at most this many.")
+@click.option("--commit", help="Test this commit instead of the checkout.")
+@click.option("--last", default=RELEASES[-1], help="The commit of the last release.")
+@click.option("--jobs", default=6, help="Stories at a time.")
+@click.option("--shrink-minutes", default=5.0, help="Then shrink the failures for this long.")
+@click.option("--out", default="build/stories", type=Path, help="For failed stories and logs.")
+def main(
+    *,
+    files: tuple[Path, ...],
+    minutes: float,
+    seed: int | None,
+    seeds: int | None,
+    commit: str | None,
+    last: str,
+    jobs: int,
+    shrink_minutes: float,
+    out: Path,
+) -> None:
+    first = random.randrange(10**9) if seed is None else seed
+    sources = iter(files) if files else islice(count(first), seeds)
+    end_s = math.inf if files else time.monotonic() + 60 * minutes
+    played: list[str] = []
+    failures: list[Failure] = []
+
+    def search(_job: int) -> None:
+        while time.monotonic() < end_s and (source := next(sources, None)) is not None:
+            if isinstance(source, Path):
+                name, steps = source.stem, parse(source.read_text())
+            else:
+                name, steps = str(source), generate(source)
+            played.append(name)
+            if found := tested.play(steps, out / name):
+                failures.append(failure := Failure(name, steps, found, compare(steps, released)))
+                failure.report(out / f"{name}.story")
+
+    def shrink(failure: Failure) -> None:
+        def fails(steps: list[Step]) -> bool:
+            found = tested.play(steps) if time.monotonic() < end_s else []
+            return failure.violations[0].rule in dict(found)
+
+        if (steps := shrink_story(failure.steps, fails)) != failure.steps:
+            shrunk = failure._replace(steps=steps, verdict=compare(steps, released))
+            shrunk.report(out / f"{failure.name}-shrunk.story")
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the clusters stop
+    with ThreadPoolExecutor(jobs) as pool, Stage(commit) as tested, Stage(last) as released:
+        try:
+            list(pool.map(search, range(jobs)))
+            end_s = time.monotonic() + 60 * shrink_minutes
+            list(pool.map(shrink, failures))
+        finally:
+            end_s = 0
+    print(f"{len(failures)} of {len(played)} stories failed", "" if files else f"from seed {first}")
+    sys.exit(bool(failures))
+
+
+if __name__ == "__main__":
+    main()

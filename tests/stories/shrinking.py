@@ -1,0 +1,28 @@
+"""Reduces a failed story to the steps and options that its failure needs. No I/O."""
+
+from collections.abc import Callable
+from functools import cache
+
+from ledgermq.local.chaos.shrink import shrink
+
+from .story import Step, Story, parse
+
+_REQUIRED = ("topics=", "group=", "kind=", "queues=")
+
+
+def shrink_story(steps: list[Step], fails: Callable[[list[Step]], bool]) -> list[Step]:
+    """Remove steps from the last one back, and then options; dependent steps go with them."""
+    still_fails = cache(lambda *candidate: fails(list(candidate)))
+    for at in reversed(range(1, len(steps))):
+        if still_fails(*(fewer := Story(steps[:at] + steps[at + 1 :]).steps)):
+            steps = fewer
+    lines = [str(step).split() for step in steps]
+    options = [f"{n} {w}" for n, words in enumerate(lines) for w in words[2:]]
+    options = [option for option in options if not option.split()[1].startswith(_REQUIRED)]
+
+    def with_options(kept: tuple[str, ...]) -> list[Step]:
+        dropped = {*options} - {*kept}
+        rows = ([w for w in words if f"{n} {w}" not in dropped] for n, words in enumerate(lines))
+        return Story(parse("\n".join(map(" ".join, rows)))).steps
+
+    return with_options(shrink(options, lambda kept: still_fails(*with_options(kept))).kinds)

@@ -1,0 +1,106 @@
+"""Plays stories with the client and the servers of one commit."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from shutil import copytree
+from tempfile import TemporaryDirectory
+
+from ledgermq.local.ports import release_block, reserve_block
+from tests.interop.grpc_clients import PYTHON
+from tests.interop.old_clients import python_package
+from tests.support.cluster import ROOT
+from tests.support.releases import ReleaseLauncher
+
+from .model import Violation
+from .story import FAULTS, Step, to_text
+
+# The commit's own `ledgermq` comes first, and then today's tests.
+_PLAYER = f"""
+import ledgermq, runpy, sys
+sys.path.insert(0, {str(ROOT)!r})
+runpy.run_module("tests.stories.player", run_name="__main__")
+"""
+_PORTS = {"NAMESRV_PORT": 0, "BROKER_PORT": 3, "DLEDGER_PORT": 80, "PROXY_PORT": 90}
+# Small files, and a tenth of the time after which `doctor` reports a consumer group.
+_CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500"
+_STORY_S = 600
+
+
+class Stage(ExitStack):
+    """Stories without faults share one cluster of each deployment, until the stage closes."""
+
+    def __init__(self, commit: str | None = None) -> None:
+        """Without a commit, it runs the checkout."""
+        super().__init__()
+        self._env = os.environ | {
+            "PYTHONPATH": ReleaseLauncher(commit).import_path if commit else str(ROOT),
+            "GRPC_PYTHON": str(python_package(PYTHON, with_dependencies=True)),
+            "EXTRA_CONF": _CONF,
+        }
+        self._env.pop("PYTHONDONTWRITEBYTECODE", None)
+        self._shared: dict[str, dict[str, str]] = {}
+        self._lock = threading.Lock()
+
+    def play(self, steps: list[Step], logs: Path | None = None) -> list[Violation]:
+        """Play a story, from any thread; if it fails, the folder `logs` gets all logs."""
+        deployment = steps[0].name
+        with ExitStack() as stack:
+            if any(step.verb in FAULTS for step in steps):
+                env = stack.enter_context(self._cluster(deployment))
+            else:
+                with self._lock:
+                    if deployment not in self._shared:
+                        self._shared[deployment] = self.enter_context(self._cluster(deployment))
+                env = self._shared[deployment]
+            home = Path(stack.enter_context(TemporaryDirectory()))
+            found = _run_player(steps, env, home)
+            if found and logs:
+                copytree(home, logs, dirs_exist_ok=True)
+                copytree(Path(env["STORE_ROOT"], "logs"), logs / "servers", dirs_exist_ok=True)
+        return found
+
+    @contextmanager
+    def _cluster(self, deployment: str) -> Iterator[dict[str, str]]:
+        def ledgermq(*arguments: str) -> None:
+            argv = sys.executable, "-P", "-m", "ledgermq", *arguments
+            subprocess.run(argv, env=env, cwd=home, stdout=subprocess.DEVNULL, check=True)
+
+        with TemporaryDirectory(prefix="stories-") as home, ExitStack() as stack:
+            stack.callback(release_block, first := reserve_block())
+            env = self._env | {name: str(first + offset) for name, offset in _PORTS.items()}
+            env |= {"STORE_ROOT": f"{home}/store", "NAMESRV_ADDR": f"127.0.0.1:{first}"}
+            ledgermq("start", deployment)
+            stack.callback(ledgermq, "stop")
+            yield env
+
+
+def _run_player(steps: list[Step], env: dict[str, str], home: Path) -> list[Violation]:
+    with (
+        (home / "player.log").open("w") as log,
+        subprocess.Popen(
+            [sys.executable, "-c", _PLAYER],
+            env=env | {"HOME": str(home)},
+            cwd=home,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=log,
+            process_group=0,
+        ) as player,
+    ):
+        try:
+            output, _ = player.communicate(to_text(steps).encode(), _STORY_S)
+        except subprocess.TimeoutExpired:
+            return [Violation("error", f"no end within {_STORY_S} s")]
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(player.pid, signal.SIGKILL)  # also its gRPC programs
+    if not output:
+        return [Violation("error", (home / "player.log").read_text()[-500:])]
+    return [Violation(*fields) for fields in json.loads(output)]

@@ -1,0 +1,81 @@
+"""The parts of the stories that need no processes."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import ROOT
+
+from . import exceptions
+from .generator import generate
+from .model import Model, Sent
+from .player import Player
+from .shrinking import shrink_story
+from .story import DEPLOYMENTS, FAULTS, KINDS, Story, parse, to_text
+
+STORY = """start dledger
+topic T
+group g topics=T tags=a order=key
+join m group=g kind=SimpleConsumer
+send T keyed=True
+send T tag=b
+"""
+
+
+def test_seeds_give_correct_and_varied_stories_of_which_most_have_no_fault() -> None:
+    stories = [generate(seed) for seed in range(200)]
+    assert stories[7] == generate(7)
+    assert all(Story(parse(to_text(story))).steps == story for story in stories)
+    assert {story[0].name for story in stories} == {*DEPLOYMENTS}
+    steps = [step for story in stories for step in story[1:]]
+    assert {step.verb for step in steps} | {"play"} == {n for n in vars(Player) if n[0] != "_"}
+    assert {step.kind for step in steps if step.verb == "join"} == {*KINDS["none"]}
+    assert sum(step.verb in FAULTS for step in steps) < len(stories) / 3
+
+
+def test_found_stories_are_correct_programs() -> None:
+    found = [parse(path.read_text()) for path in Path(__file__).with_name("found").iterdir()]
+    assert found
+    assert [Story(steps).steps for steps in found] == found
+
+
+def test_exceptions_quote_the_manual_or_name_a_test() -> None:
+    for page, words in (exception.value for exception in exceptions.Manual):
+        assert words in " ".join((ROOT / "docs" / page).read_text("utf-8").split())
+    for refusal in (r for r in vars(exceptions).values() if isinstance(r, exceptions.Refusal)):
+        path, name = refusal.test.split("::")
+        assert f"def {name}(" in (ROOT / path).read_text("utf-8")
+
+
+@pytest.mark.parametrize(
+    ("more", "stored", "handled", "rules"),
+    [
+        ("", "12x", "12", ""),
+        ("", "12", "12", "not stored"),
+        ("", "12xx", "12", "stored twice"),
+        ("", "12x", "1", "not delivered"),
+        ("", "12x", "12x", "unwanted"),
+        ("", "12x", "21", "reordered"),
+        ("restart leader", "12x", "122", "repeated"),
+        ("kill leader", "12x", "122", ""),
+        ("kill leader", "12x", "212", "reordered"),
+    ],
+)
+def test_model(more: str, stored: str, handled: str, rules: str) -> None:
+    steps = parse(STORY + more)
+    model, log = Model(steps[0]), Counter(stored)
+    model.story = Story(steps)
+    model.sent = [
+        Sent(steps[5 if body == "x" else 4], body, "k", at, at + 0.5, queue="q")
+        for at, body in enumerate("12x")
+    ]
+    model.progress["g"].handled += handled
+    found = *model.judge_log(log), *model.judge_arrivals(), *model.judge_group("g", log)
+    assert ", ".join(dict(found)) == rules
+
+
+def test_shrinking_keeps_only_the_steps_and_options_that_the_failure_needs() -> None:
+    steps = parse(STORY.replace("tag=b", "tag=b count=40 equal=True"))
+    shrunk = shrink_story(steps, lambda some: any(step.equal for step in some))
+    assert to_text(shrunk) == "start dledger\ntopic T\nsend T equal=True\n"
