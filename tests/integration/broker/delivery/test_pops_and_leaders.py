@@ -31,7 +31,8 @@ class Run:
 
     Attributes:
         sent: acknowledged by the broker.
-        done: bodies of messages whose acknowledgement was confirmed in time.
+        confirmed: bodies of messages whose acknowledgement was confirmed.
+        done: those for which that happened within the lease.
         tried: bodies of messages whose acknowledgement was sent.
         wrong: messages that came again although they were acknowledged, or too early.
         history: the deliveries and acks of each body, which explain a wrong one.
@@ -44,6 +45,7 @@ class Run:
 
     def __init__(self, group: Brokers, random: Random) -> None:
         self.sent: set[bytes] = set()
+        self.confirmed: set[bytes] = set()
         self.done: set[bytes] = set()
         self.tried: set[bytes] = set()
         self.wrong: list[bytes] = []
@@ -69,7 +71,7 @@ class Run:
 
     async def send(self) -> None:
         while self.sending:
-            await until(lambda: len(self.sent) - len(self.done) < BETWEEN, 60, "consumers")
+            await until(lambda: len(self.sent) - len(self.confirmed) < BETWEEN, 60, "consumers")
             body = b"%d" % next(self._numbers)
             command = send_request("T", body, self._random.randrange(2))
             try:
@@ -116,7 +118,10 @@ class Run:
                     continue
                 self.history[message.body].append(f"{wall_ms()} ack: code {reply.code}")
                 if reply.code == 0:
-                    self.done.add(message.body)
+                    # A broker confirms a late ack too, although it redelivers the message.
+                    if wall_ms() < int(popped.ext["popTime"]) + LATER_MS:
+                        self.done.add(message.body)
+                    self.confirmed.add(message.body)
                     break
 
 
@@ -162,7 +167,7 @@ async def consume_through_changes(folder: Path, seed: int, kind: type[Run]) -> R
             await group.start(name)
         run.sending = False
         await sending
-        await until(lambda: run.sent <= run.done, 90, "the end")
+        await until(lambda: run.sent <= run.confirmed, 90, "the end")
         run.running = False
         await consuming
     return run
