@@ -30,8 +30,10 @@ Tests that start no server process, with your arguments for pytest:
   pytest, compiled  the quick tests of all folders, or those that you name
   unit              the quick tests of tests/unit
 
-Jobs, which take --minutes N, --list and --help:
-  all               the jobs that are due, the most urgent first
+Jobs, which take --list and --help:
+  release           every kind of check on one commit, in 90 minutes
+  soak              further seeds, versions and searches, for --minutes N
+  all               both, or the jobs of the areas that you name
   thorough          further cases, and properties with all examples
   pure              the tests without processes, in pure Python
   stalls            the quick tests in random order on a busy machine
@@ -40,6 +42,7 @@ Jobs, which take --minutes N, --list and --help:
   drill             those that kill or cut off servers
 
 Programs, which explain themselves with --help:
+  stories           generated ordinary use, compared with the last release
   sim, sim-long     the group simulation: 1,000 seeds, or 30,000
   chaos, chaos-long faults on real processes: two runs, or 500 faults
   combined          operations of several features on real processes
@@ -254,12 +257,12 @@ smoke | format) extra=test-ci && set -- "$command" "$@" ;;
 lock) set -- "$command" "$@" ;;
 pytest | compiled) set -- quick_tests "$@" ;;
 unit) set -- quick_tests "$FEW_EXAMPLES" tests/unit "$@" ;;
-all) set -- ours tests.jobs "$@" ;;
+release | soak | all) set -- ours tests.jobs "$command" "$@" ;;
 # Short names for groups of jobs.
-thorough | pure | interop) set -- ours tests.jobs --again "$command" "$@" ;;
-stalls) set -- ours tests.jobs --again shuffled "$@" ;;
-processes) set -- ours tests.jobs --again tests/ "$@" ;;
-drill) set -- ours tests.jobs --again chaos "$@" ;;
+thorough | pure | interop) set -- ours tests.jobs all "$command" "$@" ;;
+stalls) set -- ours tests.jobs all shuffled "$@" ;;
+processes) set -- ours tests.jobs all tests/ "$@" ;;
+drill) set -- ours tests.jobs all chaos "$@" ;;
 sim)
     [ $# -gt 0 ] || set -- --seeds 1000 --found --fresh-minutes 5
     set -- ours tests.sim.group --jobs 2 "$@" ${SEED:+--seed "$SEED"}
@@ -269,7 +272,7 @@ chaos) set -- ours tests.chaos run "$@" ${SEED:+--seed "$SEED"} ;;
 chaos-long) set -- ours tests.chaos long "$@" ;;
 combined) set -- ours tests.chaos.combined "$@" ;;
 small-cases) set -- ours tests.sim.small_scope "$@" ;;
-model | mutants) set -- ours "tests.$command" "$@" ;;
+model | mutants | stories) set -- ours "tests.$command" "$@" ;;
 mutation) set -- ours tests.mutants.mutation "$@" ;;
 bench) set -- ours bench "$@" ;;
 site) set -- ours manual "$@" ;;

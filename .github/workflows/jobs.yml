@@ -29,11 +29,12 @@ jobs:
           apt-get update -qq && apt-get install -y -qq chromium default-jdk-headless fonts-noto-cjk
           golang-go haproxy iproute2 maven nodejs npm procps redis-server spin systemd
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: ./test.sh all --again --minutes 320
+      - run: ./test.sh all --minutes 320
       - if: always()
         uses: actions/upload-artifact@v4
         with:
           name: jobs
           path: |
             build/jobs/
-            build/results.tsv
+            build/stories/
+            build/history.tsv

@@ -1,1 +1,1 @@
-"""The whole suite as a table of jobs: `./test.sh all`; docs/internals/testing.md, "Jobs"."""
+"""The whole suite as a table of jobs; docs/internals/testing.md, "Jobs"."""

@@ -1,99 +1,175 @@
-"""The command behind `./test.sh all`."""
+"""The commands `./test.sh release`, `./test.sh soak` and `./test.sh all`."""
 
 import math
 import os
 import signal
+import subprocess
 import sys
-from collections import Counter
-from collections.abc import Iterable
+import time
 from contextlib import closing, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import click
 
 from . import results, runner
-from .inputs import digests
-from .job import Job, estimate_s
+from .job import Job, Load, estimate_s
 from .results import Outcome, Result
 from .table import LOGS, table
 
-RESULTS = Path("build/results.tsv")
-# The results of the latest release, from which a fresh clone continues.
+RESULTS = Path("build/history.tsv")
+# The results of the latest release, from which a fresh clone knows the durations.
 RELEASED = Path("tests/jobs/results.tsv")
 
-
-def _selected(jobs: list[Job], words: tuple[str, ...]) -> list[Job]:
-    for word in words:
-        if not any(job.matches(word) for job in jobs):
-            raise click.UsageError(f"No job matches {word!r}. ./test.sh all --list shows them.")
-    return [job for job in jobs if not words or any(map(job.matches, words))]
+_words = click.argument("words", metavar="[JOB]...", nargs=-1)
+_lists = click.option("--list", "lists", is_flag=True, help="Only show the jobs and their time.")
+_MINUTES = "Start no job that would end later."
 
 
-def _record(ended: runner.Ended, digest: str, names: Iterable[str]) -> None:
-    """Store a result. The file is read again, because another run may have changed it."""
-    started = datetime.now(UTC) - timedelta(seconds=ended.seconds)
-    if digests([ended.job])[ended.job.name] != digest:
-        digest = results.CHANGED
-    result = Result(ended.outcome, digest, f"{started:%Y-%m-%dT%H:%M}", round(ended.seconds))
-    known = results.read(RESULTS) | {ended.job.name: result}
-    results.write(RESULTS, {name: known[name] for name in names if name in known})
+def _commit() -> str:
+    """Return the checkout's commit, with "+" if it has changes."""
+
+    def git(*arguments: str) -> str:
+        return subprocess.check_output(["git", *arguments], text=True).strip()
+
+    return git("rev-parse", "--short=8", "HEAD") + ("+" if git("status", "--porcelain") else "")
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.argument("words", metavar="[JOB]...", nargs=-1)
-@click.option("--minutes", type=click.FloatRange(0), help="Start no job that would end later.")
-@click.option("--again", is_flag=True, help="Also run jobs that have passed on their inputs.")
-@click.option("--list", "lists", is_flag=True, help="Show the jobs and their latest results.")
-@click.option("--release", is_flag=True, help=f"Run nothing; copy the results to {RELEASED}.")
-def main(
-    words: tuple[str, ...], minutes: float | None, again: bool, lists: bool, release: bool
-) -> None:
-    """Run the failed jobs first, then those whose last success is oldest.
+class Suite:
+    """All jobs, and the latest result of each."""
 
-    JOB is the start of a name, such as sim/ or tests/chaos, or a mark, such as interop or weekly.
-    """
+    def __init__(self) -> None:
+        try:
+            history, self.jobs = results.read(RELEASED, RESULTS), table()
+        except ValueError as e:
+            raise click.ClickException(str(e)) from None
+        self.latest = {result.job: result for result in history}
+        self.commit = _commit()
+        self._expected_s = {r.job: r.seconds for r in history if r.outcome is not Outcome.FAILED}
+        self._cores = os.cpu_count() or 1
+
+    def select(self, words: tuple[str, ...]) -> list[Job]:
+        """Return the jobs that a word matches, or all; the most urgent first."""
+        for word in words:
+            if not any(job.matches(word) for job in self.jobs):
+                raise click.UsageError(f"No job matches {word!r}. ./test.sh all --list shows them.")
+        chosen = (job for job in self.jobs if not words or any(map(job.matches, words)))
+        return results.by_urgency(chosen, self.latest)
+
+    def of_release(self) -> list[Job]:
+        """Return the jobs of the release check; the longest come first, so that no core idles."""
+        jobs = (job for job in self.jobs if not job.is_soak)
+        return sorted(jobs, key=lambda j: (j.load is Load.ALONE, -self._expected_s.get(j.name, 0)))
+
+    def announce(self, jobs: list[Job], lists: bool) -> None:
+        """Print the computed time of jobs; with `lists` also each job, and exit."""
+        for job in jobs if lists else ():
+            latest = "  ".join(map(str, self.latest.get(job.name, ())[1:]))
+            click.echo(f"{job.name:56} {'soak' if job.is_soak else 'release':7}  {latest}")
+        minutes = math.ceil(estimate_s(jobs, self._expected_s, self._cores) / 60)
+        click.echo(f"{len(jobs)} jobs, about {minutes} minutes; logs are in {LOGS}")
+        if lists:
+            sys.exit()
+
+    def run(self, jobs: list[Job], minutes: float = math.inf) -> set[str]:
+        """Run jobs, and then each failed one again, alone. Return the names of those that passed.
+
+        It exits if one has failed, unless that was only slow and its repetition has passed.
+        """
+        end_s = time.monotonic() + 60 * minutes
+        names: dict[Outcome, set[str]] = {outcome: set() for outcome in Outcome}
+        with suppress(KeyboardInterrupt):
+            self._run_once(jobs, end_s, names)
+            # A job that only computes would fail in the same way.
+            red = names[Outcome.FAILED] | names[Outcome.SLOW]
+            again = (job for job in jobs if job.name in red and job.load is not Load.COMPUTES)
+            self._run_once([replace(job, load=Load.ALONE) for job in again], end_s, names)
+        passed = names[Outcome.PASSED] - names[Outcome.FAILED]
+        failed = (names[Outcome.FAILED] | names[Outcome.SLOW]) - passed
+        others = len(jobs) - len(passed) - len(failed)
+        click.echo(f"{len(passed)} passed, {len(failed)} failed, {others} not run")
+        if failed:
+            sys.exit(1)
+        return passed
+
+    def _run_once(self, jobs: list[Job], end_s: float, names: dict[Outcome, set[str]]) -> None:
+        budget_s = end_s - time.monotonic()
+        with closing(runner.run(jobs, LOGS, self._cores, budget_s, self._expected_s)) as ends:
+            for job, outcome, detail, seconds, cpu_s in ends:
+                click.echo(f"{outcome:7} {seconds:4.0f} s  {job.name}  {detail}")
+                names[outcome].add(job.name)
+                if _commit() != self.commit:
+                    self.commit = f"{self.commit.rstrip('+')}+"
+                if outcome is not Outcome.NOT_RUN:
+                    started = f"{datetime.now(UTC) - timedelta(seconds=seconds):%Y-%m-%dT%H:%M}"
+                    times = started, round(seconds), round(cpu_s)
+                    results.append(RESULTS, [Result(job.name, outcome, self.commit, *times)])
+
+
+@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+def main() -> None:
     # Background jobs of a shell ignore SIGINT, and so would the tests.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
-    try:
-        known, every_job = results.latest(RELEASED, RESULTS), table()
-    except ValueError as e:
-        raise click.ClickException(str(e)) from None
-    jobs = results.by_urgency(_selected(every_job, words), known)
-    current, cores = digests(jobs), os.cpu_count() or 1
-    now, ran = datetime.now(UTC), [job for job in jobs if job.name in known]
-    valid = {job.name for job in ran if known[job.name].holds_for(job, current[job.name], now)}
-    due = [job for job in jobs if again or job.name not in valid]
-    if lists:
-        for job in jobs:
-            latest = "  ".join(map(str, known.get(job.name, ["not run"])))
-            click.echo(f"{job.name:56} {'valid' if job.name in valid else 'due':5}  {latest}")
-    expected_s = {name: result.seconds for name, result in known.items()}
-    click.echo(
-        f"{len(due)} of {len(jobs)} jobs are due, about"
-        f" {math.ceil(estimate_s(due, expected_s, cores) / 60)} minutes; logs are in {LOGS}"
+
+
+@main.command("all")
+@_words
+@_lists
+@click.option("--minutes", type=click.FloatRange(0), default=math.inf, help=_MINUTES)
+@click.option("--no-soak", is_flag=True, help="Only the jobs that the release check has.")
+def area(words: tuple[str, ...], lists: bool, minutes: float, no_soak: bool) -> None:
+    """Run the jobs of an area: the failed ones first, then those whose last success is oldest.
+
+    JOB is the start of a name, such as sim/ or tests/chaos, or a mark, such as interop.
+    """
+    suite = Suite()
+    jobs = [job for job in suite.select(words) if not (no_soak and job.is_soak)]
+    suite.announce(jobs, lists)
+    suite.run(jobs, minutes)
+
+
+@main.command()
+@_words
+@_lists
+@click.option("--minutes", type=click.FloatRange(0), default=60, show_default=True, help=_MINUTES)
+def soak(words: tuple[str, ...], lists: bool, minutes: float) -> None:
+    """Run the jobs that the release check leaves out: the failed ones first, then the oldest."""
+    suite = Suite()
+    jobs = [job for job in suite.select(words) if job.is_soak]
+    suite.announce(jobs, lists)
+    suite.run(jobs, minutes)
+
+
+@main.command()
+@_lists
+def release(lists: bool) -> None:
+    """Check one commit with every kind of job; if it passes, write tests/jobs/results.tsv."""
+    suite = Suite()
+    jobs = suite.of_release()
+    suite.announce(jobs, lists)
+    _check_commit(suite.commit)
+    if len(suite.run(jobs)) < len(jobs):
+        raise click.ClickException("A release needs every job. Install what they lack, see above.")
+    _check_commit(suite.commit)
+    own = [result for result in results.read(RESULTS) if result.commit == suite.commit]
+    others = ({job.name for job in suite.jobs} - {r.job for r in own}) & suite.latest.keys()
+    RELEASED.unlink(missing_ok=True)
+    results.append(
+        RELEASED, sorted([*own, *(suite.latest[n] for n in others)], key=lambda r: r.job)
     )
-    if release:
-        results.write(RELEASED, {j.name: known[j.name] for j in every_job if j.name in known})
-    if lists or release:
-        return
-    budget_s = math.inf if minutes is None else minutes * 60
-    counts = Counter({Outcome.PASSED: len(jobs) - len(due)})
-    ends = runner.run(due, LOGS, cores, budget_s, expected_s)
-    with suppress(KeyboardInterrupt), closing(ends):
-        for ended in ends:
-            click.echo(
-                f"{ended.outcome:7} {ended.seconds:4.0f} s  {ended.job.name}  {ended.detail}"
-            )
-            counts[ended.outcome] += 1
-            # A machine that lacks a tool must not erase the result of a machine that has it.
-            if ended.outcome is not Outcome.NOT_RUN:
-                _record(ended, current[ended.job.name], (job.name for job in every_job))
-    passed, failed = counts[Outcome.PASSED], counts[Outcome.FAILED]
-    click.echo(f"{passed} passed, {failed} failed, {len(jobs) - passed - failed} not run")
-    sys.exit(failed > 0)
+    click.echo(f"{suite.commit} has passed the release check. Commit {RELEASED}.")
+
+
+def _check_commit(commit: str) -> None:
+    if commit.endswith("+"):
+        raise click.ClickException("The checkout has changed. Commit, and leave it as it is.")
+    for result in results.read(RESULTS):
+        if (result.commit, result.outcome) == (commit, Outcome.FAILED):
+            problem = f"{result.job} has failed on {commit}, see {RESULTS}. Fix its cause first."
+            raise click.ClickException(problem)
 
 
 if __name__ == "__main__":
-    main(prog_name="./test.sh all")
+    main(prog_name="./test.sh")

@@ -6,8 +6,8 @@ from enum import Enum, auto
 
 # The exit code of a job that lacks a tool or an input; Automake's tests use the same number.
 EXIT_NOT_RUN = 77
-# The mark of a job that tests the tests. Its success holds for a week, whatever changes.
-WEEKLY = "weekly"
+# The cores that a job with processes uses on average, and the share of a core that jobs get.
+_WAITING_CORES, _USABLE = 0.65, 0.85
 
 
 class Load(Enum):
@@ -27,18 +27,18 @@ class Job:
 
     Attributes:
         name: the first part, up to a slash, is a group of jobs.
-        inputs: the files of the checkout that the command reads.
         needs: programs on the PATH.
-        marks: further groups of the job: the pytest marks of its tests, and `WEEKLY`.
+        marks: further groups of the job: the pytest marks of its tests.
+        is_soak: the release check leaves it out.
     """
 
     name: str
     command: Sequence[str]
     load: Load
-    inputs: frozenset[str]
     needs: Sequence[str] = ()
     marks: frozenset[str] = frozenset()
     env: Mapping[str, str] = field(default_factory=dict)
+    is_soak: bool = False
 
     def matches(self, word: str) -> bool:
         """Whether a word of the command line selects this job."""
@@ -55,12 +55,12 @@ def next_job(waiting: Sequence[Job], running: Sequence[Job], cores: int) -> Job 
     loads = [job.load for job in running]
     if Load.ALONE in loads or len(loads) > cores or (waiting and waiting[0].load is Load.ALONE):
         return None
-    fits = (j for j in waiting if j.load is not Load.ALONE and loads.count(j.load) < cores)
-    return next(fits, None)
+    fitting = {Load.WAITS, Load.COMPUTES} if loads.count(Load.COMPUTES) < cores else {Load.WAITS}
+    return next((job for job in waiting if job.load in fitting), None)
 
 
 def estimate_s(jobs: Sequence[Job], expected_s: Mapping[str, int], cores: int) -> int:
-    """Return how long these jobs take together, if each takes its expected time."""
+    """Return how long these jobs take together: by their schedule, or by their CPU time."""
     waiting, now_s = list(jobs), 0
     ends: list[tuple[int, Job]] = []
     while waiting or ends:
@@ -69,4 +69,6 @@ def estimate_s(jobs: Sequence[Job], expected_s: Mapping[str, int], cores: int) -
             ends.append((now_s + expected_s.get(job.name, 0), job))
         ends.sort(key=lambda end: end[0])
         now_s, _ = ends.pop(0)
-    return now_s
+    usable = _USABLE * cores
+    used = {Load.WAITS: _WAITING_CORES, Load.COMPUTES: 1, Load.ALONE: usable}
+    return max(now_s, round(sum(expected_s.get(j.name, 0) * used[j.load] for j in jobs) / usable))

@@ -1,73 +1,65 @@
-"""The latest result of each job, and the order of jobs that follows from them."""
+"""The results of jobs, and the order of jobs that follows from them."""
 
 from collections.abc import Iterable, Mapping
-from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from .job import WEEKLY, Job
+from .job import Job
 
-# Replaces the hash if an input changed during the run.
-CHANGED = "changed"
-_HEAD = "# Written by ./test.sh all: job, outcome, hash of the inputs, start in UTC, seconds.\n"
+_HEAD = "# job, outcome, commit, start in UTC, seconds, seconds of CPU time\n"
 
 
 class Outcome(StrEnum):
     PASSED = "passed"
     FAILED = "failed"
+    # It has failed, but only by exceeding a time.
+    SLOW = "slow"
+    # In a file: the seconds are computed.
     NOT_RUN = "not run"
 
 
 class Result(NamedTuple):
+    """One run of a job; `commit` ends with "+" if the checkout had changes."""
+
+    job: str
     outcome: Outcome
-    digest: str
+    commit: str
     started: str
     seconds: int
-
-    def holds_for(self, job: Job, digest: str, now: datetime) -> bool:
-        """Whether the job has passed on exactly these inputs, or a weekly job within a week."""
-        age = now - datetime.fromisoformat(self.started).replace(tzinfo=UTC)
-        is_recent = WEEKLY in job.marks and age < timedelta(weeks=1)
-        return self.outcome is Outcome.PASSED and (self.digest == digest or is_recent)
+    cpu_seconds: int
 
 
-def read(path: Path) -> dict[str, Result]:
-    """Return the results by the name of their job.
+def read(*paths: Path) -> list[Result]:
+    """Return the results in these files, the oldest first.
 
     Raises:
         ValueError: a line is damaged, for example by a merge.
     """
-    results = {}
-    lines = path.read_text("utf-8").splitlines() if path.exists() else []
-    for number, line in enumerate(lines[1:], 2):
-        try:
-            name, outcome, digest, started, seconds = line.split("\t")
-            results[name] = Result(Outcome(outcome), digest, started, int(seconds))
-        except ValueError:
-            raise ValueError(f"{path}:{number} is no result. Delete that line.") from None
-    return results
+    results = []
+    for path in filter(Path.exists, paths):
+        for number, line in enumerate(path.read_text("utf-8").splitlines()[1:], 2):
+            try:
+                job, outcome, commit, started, seconds, cpu = line.split("\t")
+                results += [Result(job, Outcome(outcome), commit, started, int(seconds), int(cpu))]
+            except ValueError:
+                raise ValueError(f"{path}:{number} is no result. Delete that line.") from None
+    return sorted(dict.fromkeys(results), key=lambda result: result.started)
 
 
-def latest(*paths: Path) -> dict[str, Result]:
-    """Return each job's latest result in these files; of two in one minute, the later file's."""
-    found = (item for path in paths for item in read(path).items())
-    return dict(sorted(found, key=lambda item: item[1].started))
+def append(path: Path, results: Iterable[Result]) -> None:
+    """Add results to a file; none replaces an earlier one."""
+    with path.open("a", encoding="utf-8") as file:
+        lines = ("\t".join(map(str, result)) + "\n" for result in results)
+        file.write(("" if file.tell() else _HEAD) + "".join(lines))
 
 
-def write(path: Path, results: Mapping[str, Result]) -> None:
-    """Replace the file in one step, so that an interrupted run leaves a whole one."""
-    lines = ("\t".join(map(str, (name, *results[name]))) + "\n" for name in sorted(results))
-    part = path.with_suffix(".part")
-    part.write_text(_HEAD + "".join(lines), "utf-8")
-    part.replace(path)
-
-
-def by_urgency(jobs: Iterable[Job], results: Mapping[str, Result]) -> list[Job]:
+def by_urgency(jobs: Iterable[Job], latest: Mapping[str, Result]) -> list[Job]:
     """Sort jobs: the failed ones, those without a result, then by the age of their success."""
 
     def urgency(job: Job) -> tuple[bool, str]:
-        result = results.get(job.name)
-        return (result.outcome is not Outcome.FAILED, result.started) if result else (True, "")
+        if (result := latest.get(job.name)) is None:
+            return True, ""
+        return result.outcome not in {Outcome.FAILED, Outcome.SLOW}, result.started
 
     return sorted(jobs, key=urgency)

@@ -23,6 +23,11 @@ _CLEAN_UP_S = 30
 _POLL_S = 0.1
 # In a command: the file for pytest's report.
 REPORT = "{report}"
+# pytest's text for a measured time above its limit: a difference of two clock readings, or a
+# fraction above 1, which is neither a count nor a share. Any other failure may be a lost message.
+_TOO_SLOW = re.compile(
+    r"(?m)^(AssertionError: )?assert (\([\d.]+ - \d+\.\d+\)|[1-9]\d{,2}\.\d+) <=? [\d. *+()]+$"
+)
 
 
 class Ended(NamedTuple):
@@ -32,6 +37,7 @@ class Ended(NamedTuple):
     outcome: Outcome
     detail: str
     seconds: float = 0
+    cpu_s: float = 0
 
 
 class _Process:
@@ -58,20 +64,30 @@ class _Process:
 
     def poll(self) -> Ended | None:
         """Return the outcome once the job has ended or hangs."""
+        before_s = _children_cpu_s()
         code, seconds = self._process.poll(), time.monotonic() - self._started_s
         if code is None and seconds < HANG_S * (_STARVED if self.job.load is Load.COMPUTES else 1):
             return None
         self.stop()
+        return Ended(self.job, *self._judge(code), seconds, _children_cpu_s() - before_s)
+
+    def _judge(self, code: int | None) -> tuple[Outcome, str]:
         if code == EXIT_NOT_RUN:
             reason = self._log.read_text(errors="replace").strip().rpartition("\n")[2]
-            return Ended(self.job, Outcome.NOT_RUN, reason, seconds)
-        if code != 0:
-            shutil.copy(self._log, self._log.with_suffix(".failed"))  # the next run replaces it
-            return Ended(self.job, Outcome.FAILED, str(self._log), seconds)
-        skips = ElementTree.parse(self._report).iter("skipped") if self._report.exists() else ()
-        lacks = sorted({s.get("message", "") for s in skips if s.get("type") != "pytest.xfail"})
-        outcome = Outcome.NOT_RUN if lacks else Outcome.PASSED
-        return Ended(self.job, outcome, "; ".join(lacks), seconds)
+            return Outcome.NOT_RUN, reason
+        if code == 0:
+            lacks = self._reported("skipped")
+            return Outcome.NOT_RUN if lacks else Outcome.PASSED, "; ".join(lacks)
+        kept = self._log.rename(self._log.with_suffix(f".{time.time_ns() // 10**6}.failed"))
+        failures = self._reported("failure", "error") if code == 1 else []
+        is_slow = failures and all(map(_TOO_SLOW.search, failures))
+        return Outcome.SLOW if is_slow else Outcome.FAILED, str(kept)
+
+    def _reported(self, *tags: str) -> list[str]:
+        """Return the texts of these elements in pytest's report."""
+        elements = ElementTree.parse(self._report).iter() if self._report.exists() else ()
+        wanted = (e for e in elements if e.tag in tags and e.get("type") != "pytest.xfail")
+        return sorted({element.get("message", "") for element in wanted})
 
     def stop(self) -> None:
         """End the job's processes. Ctrl-C comes first, so that tests stop their servers."""
@@ -80,6 +96,11 @@ class _Process:
                 os.killpg(self._process.pid, number)
             with suppress(subprocess.TimeoutExpired):
                 self._process.wait(_CLEAN_UP_S)
+
+
+def _children_cpu_s() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 def run(

@@ -53,7 +53,9 @@ def main() -> int:
         }
         # With captured file descriptors, the report of a sanitizer would be lost.
         pytest = [sys.executable, "-m", "pytest", "-q", "--capture=sys", "-m", "not thorough"]
-        return subprocess.call([*pytest, *TESTS], cwd=folder, env=os.environ | settings)
+        return subprocess.call(
+            [*pytest, *(sys.argv[1:] or TESTS)], cwd=folder, env=os.environ | settings
+        )
 
 
 if __name__ == "__main__":

@@ -1,29 +1,38 @@
 """Every job of the suite. Paths are relative to the checkout."""
 
+import re
 import subprocess
 import sys
+import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 from tests.chaos import long_run, suite
 from tests.model.__main__ import CONTROLS_NAME, SEARCHES
 from tests.mutants import catalogue
-from tests.mutants.runner import wide_tests
-from tests.sim.group.report import MARKED_SEEDS
+from tests.sim.group.report import MARKED_SEEDS, SAMPLE_SEEDS
 from tests.sim.small_scope.__main__ import scopes
+from tests.support.releases import RELEASES
 from tests.support.tracebacks import PROCESS_MARKS
 
-from .inputs import Sources
-from .job import WEEKLY, Job, Load
+from .job import Job, Load
 from .runner import REPORT
 from .sanitizers import TESTS as SANITIZED
 
 LOGS = Path("build/jobs")
 FRESH_CPU_MINUTES, PURE_SEEDS = 5, range(100, 230)
-COMBINED_SEEDS, COMBINED_SEEDS_PER_JOB = range(20), 10
+COMBINED_SEEDS = range(4), range(4, 12), range(12, 20)
 SMALL_CASES_NODES = 4
+STORY_MINUTES = 10
+
+# What the release check takes of each kind of job.
+_SAMPLES = Path("tests/jobs/samples.toml")
+_SAMPLE_STEP = 12  # every twelfth file of quick tests
+_MUTANT_SAMPLE = "15-standing"
+_SHORT_MODELS = "0 01 012", "012 with a former machine and its copy"
+_LONG_SCOPES = re.compile(r"add two|cloned|^2 voters, (add|replace),|^3 voters, (add|re)|^4")
+_OF_ALL_RELEASES = "tests/golden/test_releases.py", "tests/unit/client/test_released_api.py"
 
 # Files whose tests assert a latency, or start so many workers that other jobs would time out.
 _ALONE = {
@@ -34,7 +43,7 @@ _ALONE = {
     "tests/interop/test_java_failover.py",
     "tests/chaos/test_silent_hosts.py",
 }
-# Files that would take over ten minutes -> the number of jobs that share their tests.
+# Files that would take over ten minutes -> the number of soak jobs that share their tests.
 _SPLIT = {
     "tests/drill/kubernetes/test_pods.py": 3,
     "tests/chaos/test_payments.py": 3,
@@ -48,9 +57,9 @@ _SPLIT = {
 }
 # Only the mutants need this file; the job sim/fixed has its seeds.
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
-_TESTS_OF_TESTS = ("mutants/", "shuffled", "tests/sim/group/test_detects.py")
 
 _GRPC_TOOLS = ["go", "javac", "mvn"]
+_FEW_EXAMPLES = "--hypothesis-profile=quick"
 _PURE = {"LEDGERMQ_PURE": "1"}
 _NO_PROCESSES = " and ".join(f"not {mark}" for mark in PROCESS_MARKS)
 
@@ -62,20 +71,17 @@ def table() -> list[Job]:
     """Return all jobs, in the order in which jobs without a result run.
 
     Raises:
-        ValueError: git cannot list the files, or pytest cannot collect the tests.
+        ValueError: pytest cannot collect the tests, or a sample is empty.
     """
-    sources, tests = Sources(), _collect()
+    tests = _collect()
     jobs = [
-        *_process_files(sources, tests),
-        *_faults(sources),
-        *simulations(sources),
-        *searches(sources),
-        *_mutants(sources, tests),
-        *_without_processes(sources, tests),
-    ]
-    jobs = [
-        replace(job, marks=job.marks | {WEEKLY}) if job.name.startswith(_TESTS_OF_TESTS) else job
-        for job in jobs
+        *_process_files(tests),
+        *_stories(),
+        *_faults(),
+        *_simulations(),
+        *_searches(),
+        *_mutants(),
+        *_without_processes(tests),
     ]
     return sorted(jobs, key=lambda job: job.load is Load.ALONE)
 
@@ -88,7 +94,8 @@ def _collect() -> Tests:
     listing = _python("pytest", "--collect-only", "-qq", "-p", "tests.jobs.listing")
     collected = subprocess.run(listing, capture_output=True, text=True, check=False)
     if collected.returncode:
-        raise ValueError(f"pytest cannot collect the tests:\n{collected.stdout}{collected.stderr}")
+        errors = collected.stdout.partition(" ERRORS ")[2] + collected.stderr
+        raise ValueError(f"pytest cannot collect the tests:\n{errors}")
     tests: Tests = defaultdict(dict)
     for line in collected.stdout.splitlines():
         if "\t" in line:
@@ -97,102 +104,121 @@ def _collect() -> Tests:
     return tests
 
 
-def _process_files(sources: Sources, tests: Tests) -> Iterator[Job]:
-    """One job for each file with tests that start processes."""
-    selection = ("-m", " or ".join(PROCESS_MARKS))
-    pytest = _python("pytest", "-q", "--timeout=300", f"--junitxml={REPORT}", *selection)
+def _samples(tests: Tests) -> dict[str, list[str]]:
+    """Return the tests that samples.toml selects, by the path of their file."""
+    found = {}
+    for folder, patterns in tomllib.loads(_SAMPLES.read_text("utf-8")).items():
+        for name, pattern in patterns.items():
+            path, wanted = f"tests/{folder}/{name}.py", pattern.replace("LAST", RELEASES[-1])
+            found[path] = [t for t in tests.get(path, ()) if re.search(wanted, t[len(path) :])]
+            if not found[path]:
+                raise ValueError(f"{_SAMPLES} selects no test of {path}. Correct that line.")
+    return found
+
+
+def _process_files(tests: Tests) -> Iterator[Job]:
+    """For each file with tests that start processes: its sample, and jobs for the other tests."""
+    pytest = _python("pytest", "-q", "--timeout=300", f"--junitxml={REPORT}")
+    samples = _samples(tests)
     for path, marks_of in tests.items():
         found = [test for test, marks in marks_of.items() if marks & {*PROCESS_MARKS}]
         if not found or path == _WITHOUT_JOB:
             continue
         marks = frozenset(PROCESS_MARKS) & set().union(*marks_of.values())
         load, parts = Load.ALONE if path in _ALONE else Load.WAITS, _SPLIT.get(path, 1)
-        for part in range(parts):
-            name, chosen = (
-                (f"{path}/{part + 1}", found[part::parts]) if parts > 1 else (path, [path])
-            )
-            yield Job(name, [*pytest, *chosen], load, sources.checkout(path), marks=marks)
+        sample = samples.get(path, found)
+        yield Job(path, [*pytest, *sample], load, marks=marks)
+        others = [test for test in found if test not in sample]
+        for part in range(min(parts, len(others))):
+            command = [*pytest, *others[part::parts]]
+            yield Job(f"{path}/{part + 1}", command, load, marks=marks, is_soak=True)
 
 
-def _faults(sources: Sources) -> Iterator[Job]:
+def _stories() -> Iterator[Job]:
+    command = _python("tests.stories", "--minutes", STORY_MINUTES)
+    yield Job("stories/fresh", command, Load.ALONE)
+    yield Job("stories/more", command, Load.ALONE, is_soak=True)
+    found = sorted(Path("tests/stories/found").glob("*.story"))
+    yield Job("stories/found", _python("tests.stories", "--jobs", 3, *found), Load.WAITS)
+
+
+def _faults() -> Iterator[Job]:
     """Seeded faults and operations on real processes."""
-    command, inputs = _python("tests.chaos", "run"), sources.checkout("tests.chaos")
-    yield Job(f"faults/{len(suite.SEEDS)}-runs", command, Load.WAITS, inputs, needs=["go"])
+    command = _python("tests.chaos", "run")
+    first = [*command, "--seed", str(suite.SEEDS[0]), "--out", "build/chaos/sample"]
+    yield Job("faults/sample", first, Load.WAITS, ["go"])
+    yield Job(f"faults/{len(suite.SEEDS)}-runs", command, Load.WAITS, ["go"], is_soak=True)
     outages = _python("tests.chaos", "long", "--faults", 0, "--trials", long_run.LEAST_TRIALS)
-    yield Job("faults/outages", outages, Load.ALONE, inputs, needs=["go"])
+    yield Job("faults/outages", outages, Load.ALONE, ["go"])
     for seed in suite.GRPC_SEEDS:
         options = "--grpc", "--seed", str(seed), "--faults", str(suite.GRPC_FAULTS)
         grpc = [*command, *options, "--out", f"build/chaos/grpc-{seed}"]
-        yield Job(f"faults/grpc-{seed}", grpc, Load.ALONE, inputs, needs=_GRPC_TOOLS)
+        yield Job(f"faults/grpc-{seed}", grpc, Load.ALONE, _GRPC_TOOLS, is_soak=seed > 0)
     module = "tests.chaos.combined"
     command = _python(module, "--grpc", "--seeds", len(suite.GRPC_SEEDS), "--jobs", 3)
-    yield Job("combined/grpc", command, Load.ALONE, sources.checkout(module), needs=_GRPC_TOOLS)
-    for first in COMBINED_SEEDS[::COMBINED_SEEDS_PER_JOB]:
-        command = _python(module, "--first", first, "--seeds", COMBINED_SEEDS_PER_JOB)
-        yield Job(f"combined/{first:02}", command, Load.ALONE, sources.checkout(module))
+    yield Job("combined/grpc", command, Load.ALONE, _GRPC_TOOLS, is_soak=True)
+    for seeds in COMBINED_SEEDS:
+        command = _python(module, "--first", seeds.start, "--seeds", len(seeds))
+        yield Job(f"combined/{seeds.start:02}", command, Load.ALONE, is_soak=seeds.start > 0)
 
 
-def simulations(sources: Sources) -> Iterator[Job]:
-    """The jobs of the group simulation."""
-    module = "tests.sim.group"
+def _simulations() -> Iterator[Job]:
+    def job(name: str, *arguments: object, is_soak: bool = False) -> Job:
+        command = _python("tests.sim.group", "--jobs", 2 if is_soak else 1, *arguments)
+        env = _PURE if name == "pure" else {}
+        return Job(f"sim/{name}", command, Load.COMPUTES, env=env, is_soak=is_soak)
 
-    def job(name: str, *arguments: object, pure: bool = False) -> Job:
-        command, inputs = _python(module, "--jobs", 2, *arguments), sources.imported(module)
-        return Job(f"sim/{name}", command, Load.COMPUTES, inputs, env=_PURE if pure else {})
-
-    yield job("fixed", "--seeds", MARKED_SEEDS)
+    yield job("sample", "--seeds", SAMPLE_SEEDS)
     yield job("found", "--seeds", 0, "--found")
-    yield job("fresh", "--seeds", 0, "--fresh-minutes", FRESH_CPU_MINUTES)
-    yield job("pure", "--first", PURE_SEEDS.start, "--seeds", len(PURE_SEEDS), pure=True)
+    yield job("fixed", "--seeds", MARKED_SEEDS, is_soak=True)
+    yield job("fresh", "--seeds", 0, "--fresh-minutes", FRESH_CPU_MINUTES, is_soak=True)
+    yield job("pure", "--first", PURE_SEEDS.start, "--seeds", len(PURE_SEEDS), is_soak=True)
 
 
-def searches(sources: Sources) -> Iterator[Job]:
+def _searches() -> Iterator[Job]:
     """The exhaustive searches on the Raft core and on its model."""
-    inputs = sources.imported("tests.sim.small_scope")
     for scope in scopes(SMALL_CASES_NODES):
         command = _python("tests.sim.small_scope", "--jobs", 1, "--only", scope)
-        yield Job(f"small-cases/{scope}", command, Load.COMPUTES, inputs)
-    inputs = sources.imported("tests.model")
+        is_long = bool(_LONG_SCOPES.search(str(scope)))
+        yield Job(f"small-cases/{scope}", command, Load.COMPUTES, is_soak=is_long)
     for name in (CONTROLS_NAME, *(search.name for search in SEARCHES)):
         command = _python("tests.model", "--jobs", 1, "--only", name)
-        yield Job(f"model/{name}", command, Load.COMPUTES, inputs, needs=["spin", "cc"])
+        is_long = name not in _SHORT_MODELS
+        yield Job(f"model/{name}", command, Load.COMPUTES, ["spin", "cc"], is_soak=is_long)
 
 
-def _mutants(sources: Sources, tests: Tests) -> Iterator[Job]:
-    for path in sorted(catalogue.FOLDER.glob("*.toml")):
-        places = tuple(
-            place.partition("::")[0]
-            for mutant in catalogue.load(path.stem)
-            for place in (*mutant.tests, *wide_tests(mutant.file, Path()))
-        )
-        inputs = sources.checkout("tests.mutants", *(f for f in tests if f.startswith(places)))
-        command = _python("tests.mutants", "--from", path.stem)
-        yield Job(f"mutants/{path.stem}", command, Load.ALONE, inputs)
+def _mutants() -> Iterator[Job]:
+    for name in sorted(path.stem for path in catalogue.FOLDER.glob("*.toml")):
+        command = _python("tests.mutants", "--from", name)
+        yield Job(f"mutants/{name}", command, Load.ALONE, is_soak=name != _MUTANT_SAMPLE)
 
 
-def _without_processes(sources: Sources, tests: Tests) -> Iterator[Job]:
+def _without_processes(tests: Tests) -> Iterator[Job]:
     def files(*marks: str) -> list[str]:
         """Return the files that have a test with one of these marks."""
         return [path for path, of in tests.items() if set().union(*of.values()) & {*marks}]
 
-    def pytest(name: str, marks: str, paths: list[str], *options: str, pure: bool = False) -> Job:
-        command = ["./test.sh", "pytest", "-m", f"{_NO_PROCESSES} and {marks}", *options, *paths]
-        return Job(name, command, Load.ALONE, sources.checkout(*paths), env=_PURE if pure else {})
+    def pytest(name: str, marks: str, *arguments: str, is_soak: bool = False) -> Job:
+        command = ["./test.sh", "pytest", "-m", f"{_NO_PROCESSES} and {marks}", *arguments]
+        env = _PURE if name.startswith("pure/") else {}
+        return Job(name, command, Load.ALONE, env=env, is_soak=is_soak)
 
-    yield Job("site", _python("manual", "--check"), Load.WAITS, sources.checkout("manual"))
+    yield Job("site", _python("manual", "--check"), Load.WAITS)
+    yield Job("releases", _python("pytest", "-q", *_OF_ALL_RELEASES), Load.WAITS)
     folders = defaultdict[str, list[str]](list)
     for path in files("thorough", "hypothesis"):
         folders[Path(path).parts[1]].append(path)
     for folder, paths in folders.items():
-        yield pytest(f"thorough/{folder}", "(thorough or hypothesis)", paths)
+        yield pytest(f"thorough/{folder}", "(thorough or hypothesis)", *paths)
     paths = [p for p in files("thorough") if p.startswith(("tests/unit", "tests/integration"))]
-    yield pytest("pure/thorough", "thorough and not compiled", paths, pure=True)
+    yield pytest("pure/thorough", "thorough and not compiled", *paths, is_soak=True)
     slow = {*PROCESS_MARKS, "thorough"}
     quick = [path for path, of in tests.items() if any(not m & slow for m in of.values())]
-    yield pytest("pure/quick", "not thorough and not compiled", quick, pure=True)
     plugins = "random_order", "tests.support.busy", "tests.support.stalls"
-    hardships = *(f"-p{plugin}" for plugin in plugins), "--random-order"
-    yield pytest("shuffled", "not thorough", quick, "--hypothesis-profile=quick", *hardships)
-    module = "tests.jobs.sanitizers"
-    inputs = sources.checkout(module, *(path for path in tests if path.startswith(SANITIZED)))
-    yield Job("sanitizers", _python(module), Load.WAITS, inputs, needs=["cc"])
+    hardships = *(f"-p{plugin}" for plugin in plugins), "--random-order", _FEW_EXAMPLES
+    for name, some, is_soak in ("sample", quick[::_SAMPLE_STEP], False), ("quick", quick, True):
+        yield pytest(f"pure/{name}", "not thorough and not compiled", *some, is_soak=is_soak)
+        yield pytest(f"shuffled/{name}", "not thorough", *hardships, *some, is_soak=is_soak)
+    command = _python("tests.jobs.sanitizers")
+    yield Job("sanitizers/sample", [*command, _FEW_EXAMPLES, SANITIZED[0]], Load.WAITS, ["cc"])
+    yield Job("sanitizers/all", command, Load.WAITS, ["cc"], is_soak=True)

@@ -1,8 +1,8 @@
-"""The runner behind `./test.sh all`, with real but short jobs."""
+"""The runner of jobs, with real but short jobs."""
 
 import os
+import re
 import sys
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -10,20 +10,28 @@ from click.testing import CliRunner
 
 from tests.jobs import __main__ as command
 from tests.jobs import results, runner
-from tests.jobs.job import EXIT_NOT_RUN, WEEKLY, Job, Load, estimate_s, next_job
+from tests.jobs.job import EXIT_NOT_RUN, Job, Load, estimate_s, next_job
 from tests.jobs.results import Outcome, Result
+from tests.support.cluster import ROOT
+
+PYTEST = Job(
+    "a",
+    [sys.executable, "-m", "pytest", f"--junitxml={runner.REPORT}"],
+    Load.WAITS,
+    env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+)
 
 
-def job(name, script="true", load=Load.ALONE, inputs=(), **more):
+def job(name, script="true", load=Load.ALONE, **more):
     words = ["sh", "-c", f"echo {name} >>../started; {script}"]
-    return Job(name, words, load, frozenset(inputs), **more)
+    return Job(name, words, load, **more)
 
 
 class Suite:
-    """A folder in which `run` is `./test.sh all`."""
+    """A folder in which `run` is `./test.sh`."""
 
     def __init__(self, folder):
-        self.jobs = []
+        self.jobs, self.commit = [], "c"
         self._started = folder / "started"
 
     def run(self, *words):
@@ -38,113 +46,122 @@ def suite(tmp_path, monkeypatch):
     made = Suite(tmp_path)
     (tmp_path / "checkout" / command.RESULTS).parent.mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "checkout")
+    command.RELEASED.parent.mkdir(parents=True)
+    monkeypatch.setattr(command, "_commit", lambda: made.commit + "+" * Path("changed").exists())
     monkeypatch.setattr(command, "table", lambda: made.jobs)
     monkeypatch.setattr(command.signal, "signal", lambda *_: None)
     monkeypatch.setattr(runner, "_POLL_S", 0.001)
     return made
 
 
-def test_continues_after_a_failure_and_repeats_only_what_has_not_passed(suite):
+def once_failing(assertion):
+    """A job of pytest that has this assertion only in its first run."""
+    Path("test_a.py").write_text(
+        "import os\ndef test_a():\n    if not os.path.exists('ran'):\n"
+        f"        os.mkdir('ran')\n        assert {assertion}"
+    )
+    return PYTEST
+
+
+def recorded(path=command.RESULTS):
+    return [(result.job, result.outcome, result.commit) for result in results.read(path)]
+
+
+def test_continues_after_a_failure_and_uses_no_earlier_result(suite):
     lacks = job("lacks", needs=["no-such-program"])
     suite.jobs = [job("red", "false"), lacks, job("skips", f"exit {EXIT_NOT_RUN}"), job("green")]
-    assert suite.run() == (1, "1 passed, 1 failed, 2 not run", ["red", "skips", "green"])
-    assert suite.run() == (1, "1 passed, 1 failed, 2 not run", ["red", "skips"])
-    assert suite.run("--again", "gr") == (0, "1 passed, 0 failed, 0 not run", ["green"])
+    expected = 1, "1 passed, 1 failed, 2 not run", ["red", "skips", "green", "red"]
+    assert suite.run("all") == suite.run("all") == expected
+    assert suite.run("all", "gr") == (0, "1 passed, 0 failed, 0 not run", ["green"])
+    assert len(list(command.LOGS.glob("red.*.failed"))) == 4
 
 
-def test_a_success_holds_while_the_inputs_and_the_command_are_unchanged(suite):
-    suite.jobs = [job("a", inputs=["a.py"]), job("b", inputs=["b.py"])]
-    Path("a.py").write_text("1")
-    assert [suite.run()[2], suite.run()[2]] == [["a", "b"], []]
-    Path("a.py").write_text("2")
-    assert [suite.run()[2], suite.run()[2]] == [["a"], []]
-    Path("b.py").touch()
-    assert suite.run()[2] == ["b"]
-    suite.jobs = [job("a", ":", inputs=["a.py"]), job("b", inputs=["b.py"], env={"PURE": "1"})]
-    assert sorted(suite.run()[2]) == ["a", "b"]
+def test_release_and_soak_divide_the_jobs_and_only_a_release_is_committed(suite):
+    suite.jobs = [job("a"), job("b", is_soak=True)]
+    assert [suite.run("soak")[2], suite.run("all", "--no-soak")[2]] == [["b"], ["a"]]
+    assert suite.run("release", "--list")[2] == recorded(command.RELEASED) == []
+    suite.commit = "next"
+    assert suite.run("release")[::2] == (0, ["a"])
+    assert sorted(recorded(command.RELEASED)) == [("a", "passed", "next"), ("b", "passed", "c")]
 
 
-def test_a_success_is_void_if_an_input_changed_during_the_run(suite):
-    suite.jobs = [job("a", "echo 2 >a.py", inputs=["a.py"])]
-    for _ in range(2):
-        Path("a.py").write_text("1")
-        assert suite.run()[2] == ["a"]
+@pytest.mark.parametrize("script", [f"exit {EXIT_NOT_RUN}", "touch changed"])
+def test_a_release_needs_every_job_and_one_commit(suite, script):
+    suite.jobs = [job("a", script), job("b", "rm -f changed")]
+    assert suite.run("release")[::2] == (1, ["a", "b"])
+    assert not command.RELEASED.exists()
 
 
-def test_a_weekly_job_is_due_after_a_failure_or_a_week(suite):
-    def result(outcome, days):
-        started = datetime.now(UTC) - timedelta(days)
-        return Result(outcome, "other inputs", f"{started:%Y-%m-%dT%H:%M}", 1)
-
-    known = {
-        "recent": result(Outcome.PASSED, 6),
-        "old": result(Outcome.PASSED, 8),
-        "failed": result(Outcome.FAILED, 1),
-    }
-    suite.jobs = [job(name, marks={WEEKLY}) for name in known]
-    results.write(command.RESULTS, known)
-    assert suite.run()[2] == ["failed", "old"]
+def test_a_lost_message_blocks_its_commit_although_the_repetition_passes(suite):
+    suite.jobs = [once_failing("100 <= 99")]
+    assert suite.run("release")[:2] == (1, "0 passed, 1 failed, 0 not run")
+    assert recorded() == [("a", "failed", "c"), ("a", "passed", "c")]
+    assert "a has failed on c" in suite.run("release")[1]
 
 
-def test_only_a_release_changes_the_committed_results(suite):
-    command.RELEASED.parent.mkdir(parents=True)
-    released = {"a": Result(Outcome.FAILED, "c", "2020-01-01", 1)}
-    results.write(command.RELEASED, released)
-    suite.jobs = [job("a")]
-    assert [suite.run()[2], suite.run()[2]] == [["a"], []]
-    assert results.read(command.RELEASED) == released
-    suite.jobs.append(job("b"))
-    assert suite.run("--release")[2] == []
-    command.RESULTS.unlink()
-    assert suite.run()[2] == ["b"]
+def test_an_exceeded_time_is_recorded_and_its_repetition_decides(suite):
+    suite.jobs = [once_failing("3.2 < 3")]
+    assert suite.run("release")[0] == 0
+    assert recorded(command.RELEASED) == [("a", "slow", "c"), ("a", "passed", "c")]
 
 
 def test_estimates_the_time_of_jobs_that_share_the_cores():
     jobs = [job("a", load=Load.WAITS), job("b", load=Load.WAITS), job("c", load=Load.WAITS)]
     expected_s = {"a": 10, "b": 25, "c": 20, "alone": 7}
-    assert estimate_s([*jobs, job("alone"), job("never run")], expected_s, cores=2) == 37
+    assert estimate_s([*jobs, job("alone"), job("never run")], expected_s, cores=2) == 32
+    assert estimate_s(jobs, dict.fromkeys("abc", 100), cores=2) == 115
 
 
 def test_takes_failed_jobs_first_then_the_oldest_and_keeps_to_its_minutes(suite):
-    suite.jobs = [job(name) for name in ("newer", "long", "older", "never", "failed")]
-    known = {
-        "newer": Result(Outcome.PASSED, "c", "2026-02-01", 1),
-        "long": Result(Outcome.PASSED, "c", "2025-01-01", 400),
-        "older": Result(Outcome.PASSED, "c", "2026-01-01", 1),
-        "failed": Result(Outcome.FAILED, "c", "2026-03-01", 1),
-        "removed": Result(Outcome.FAILED, "c", "2026-03-01", 1),
-    }
-    results.write(command.RESULTS, known)
+    suite.jobs = [job(name, is_soak=True) for name in ("newer", "long", "older", "never", "failed")]
+    known = [
+        Result("long", Outcome.PASSED, "c", "2025-01-01", 400, 0),
+        Result("older", Outcome.PASSED, "c", "2026-01-01", 1, 0),
+        Result("newer", Outcome.PASSED, "c", "2026-02-01", 1, 0),
+        Result("failed", Outcome.FAILED, "c", "2026-03-01", 1, 0),
+    ]
+    results.append(command.RESULTS, known)
     order = ["failed", "never", "older", "newer"]
-    assert suite.run("--minutes", "5") == (0, "4 passed, 0 failed, 1 not run", order)
-    stored = results.read(command.RESULTS)
-    assert stored.pop("long") == known["long"]
-    assert {name: r.outcome for name, r in stored.items()} == dict.fromkeys(order, Outcome.PASSED)
+    assert suite.run("soak", "--minutes", "5") == (0, "4 passed, 0 failed, 1 not run", order)
+    assert results.read(command.RESULTS)[:4] == known
+    assert recorded()[4:] == [(name, "passed", "c") for name in order]
+
+
+@pytest.mark.thorough
+def test_the_release_check_has_every_kind_of_job_and_fits_into_its_time(monkeypatch, tmp_path):
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setattr(command, "RESULTS", tmp_path / "none")
+    suite = command.Suite()
+    jobs = suite.of_release()
+
+    def kinds(some):
+        return {re.sub(r"(?<=\.py)/.*|^(?!tests)([^/]*)/.*", r"\1", job.name) for job in some}
+
+    assert kinds(jobs) == kinds(suite.jobs)
+    assert estimate_s(jobs, {n: r.seconds for n, r in suite.latest.items()}, cores=2) <= 90 * 60
 
 
 def test_a_skipped_test_makes_its_job_count_as_not_run(suite):
     Path("test_a.py").write_text("import pytest\ndef test_a(): pass\ndef test_b(): pytest.skip()")
-    words = [sys.executable, "-m", "pytest", f"--junitxml={runner.REPORT}"]
-    env = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    suite.jobs = [Job("a", words, Load.WAITS, frozenset(), env=env)]
-    assert suite.run()[:2] == (0, "0 passed, 0 failed, 1 not run")
+    suite.jobs = [PYTEST]
+    assert suite.run("all")[:2] == (0, "0 passed, 0 failed, 1 not run")
 
 
 def test_ends_a_job_that_hangs(suite, monkeypatch):
     monkeypatch.setattr(runner, "HANG_S", 0.2)
     suite.jobs = [job("hangs", "echo $$ >../pid; exec sleep 600")]
-    assert suite.run()[:2] == (1, "0 passed, 1 failed, 0 not run")
+    assert suite.run("all")[:2] == (1, "0 passed, 1 failed, 0 not run")
     with pytest.raises(ProcessLookupError):
         os.kill(int(Path("../pid").read_text()), 0)
 
 
 def test_names_a_damaged_result_and_an_unknown_job(suite):
-    assert suite.run("sim")[:2] == (
+    assert suite.run("all", "sim")[:2] == (
         2,
         "Error: No job matches 'sim'. ./test.sh all --list shows them.",
     )
     command.RESULTS.write_text("# head\n<<<<<<< HEAD\n")
-    assert suite.run()[1] == f"Error: {command.RESULTS}:2 is no result. Delete that line."
+    assert suite.run("all")[1] == f"Error: {command.RESULTS}:2 is no result. Delete that line."
 
 
 @pytest.mark.parametrize(
@@ -153,7 +170,8 @@ def test_names_a_damaged_result_and_an_unknown_job(suite):
         pytest.param("", "AW", "A", id="the first in line"),
         pytest.param("A", "WC", None, id="nothing beside a job that runs alone"),
         pytest.param("W", "AW", None, id="no job overtakes one that runs alone"),
-        pytest.param("WW", "WAC", "C", id="a computing job beside two waiting ones"),
+        pytest.param("WW", "W", "W", id="three waiting jobs"),
+        pytest.param("CC", "CAW", "W", id="a waiting job beside two computing ones"),
         pytest.param("C", "C", "C", id="a computing job for each core"),
         pytest.param("WCC", "W", None, id="one more job than cores"),
     ],

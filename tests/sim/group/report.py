@@ -16,6 +16,8 @@ LEAST_FAULTS = 40
 LEAST_SHARE = 0.95
 # These minimums and those of the marks apply from this number of seeds on.
 MARKED_SEEDS = 1000
+# From this number on, each mark must occur at least once.
+SAMPLE_SEEDS = 200
 
 
 @dataclass
@@ -87,14 +89,15 @@ class Report:
     def breaches(self) -> list[str]:
         """Return the broken rules and missed minimums."""
         found = [f"seed {o.seed:#x} breaks {o.violation}" for o in self.violations]
-        if self.seeds < MARKED_SEEDS:
+        if self.seeds < SAMPLE_SEEDS:
             return found
+        least = LEAST_SEEDS if self.seeds >= MARKED_SEEDS else 1
         found += [
-            f"only {self.marked[m.name]} seeds with {m.value}; {LEAST_SEEDS} are wanted"
+            f"only {self.marked[m.name]} seeds with {m.value}; {least} are wanted"
             for m in Mark
-            if self.marked[m.name] < LEAST_SEEDS
+            if self.marked[m.name] < least
         ]
-        if self.share < LEAST_SHARE:
+        if self.seeds >= MARKED_SEEDS and self.share < LEAST_SHARE:
             found.append(
                 f"{self.share:.1%} of the seeds have {LEAST_CHANGES} leader changes and"
                 f" {LEAST_FAULTS} faults; {LEAST_SHARE:.0%} are wanted"
