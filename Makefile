@@ -1,6 +1,6 @@
 # Short names for ./test.sh, which also works without make.
 
-#   make sim                the seeds of the group simulation that a release needs
+#   make sim                1,000 seeds of the group simulation
 #   make sim SEED=0x5f1c    one of them, with its events
 #   make sim-long           30,000 seeds
 #   make chaos              real processes behind toxiproxy: two runs with all faults

@@ -5,6 +5,7 @@ import random
 import signal
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count, islice
 from pathlib import Path
@@ -69,7 +70,7 @@ def main(
     out: Path,
 ) -> None:
     first = random.randrange(10**9) if seed is None else seed
-    sources = iter(files) if files else islice(count(first), seeds)
+    sources: Iterator[Path | int] = iter(files) if files else islice(count(first), seeds)
     end_s = math.inf if files else time.monotonic() + 60 * minutes
     played: list[str] = []
     failures: list[Failure] = []

@@ -6,7 +6,7 @@ import sys
 import time
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any
@@ -35,7 +35,7 @@ def own(name: str) -> str:
 @asynccontextmanager
 async def _grpc_program(*arguments: str) -> AsyncIterator[Any]:
     program = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", Path(__file__).with_name("grpc_program.py"), *arguments),
+        *(sys.executable, "-P", str(Path(__file__).with_name("grpc_program.py")), *arguments),
         env=os.environ | {"PYTHONPATH": os.environ["GRPC_PYTHON"]},
         stdin=PIPE,
         stdout=PIPE,
@@ -71,13 +71,13 @@ async def _python_producer(step: Step) -> AsyncIterator[Send]:
         if step.via in {"many", "batch"}:
             call = getattr(producer, f"send_{step.via}")
             return [result.queue for result in await call(topic, bodies, tag=step.tag, key=key)]
-        if isinstance(producer, ledgermq.TransactionProducer):
+        if step.via == "transaction":
             async with producer.begin(topic, bodies[0], tag=step.tag):
                 return ["unknown"]
         delay = int(step.via == "delay")
         return [(await producer.send(topic, bodies[0], tag=step.tag, key=key, delay=delay)).queue]
 
-    producer = (
+    producer: Any = (
         ledgermq.TransactionProducer(own("till"), check=lambda _: True, timeout=TIMEOUT_S)
         if step.via == "transaction"
         else ledgermq.Producer("shop", timeout=TIMEOUT_S)
@@ -86,7 +86,7 @@ async def _python_producer(step: Step) -> AsyncIterator[Send]:
         yield send
 
 
-def producer(step: Step) -> Any:
+def open_producer(step: Step) -> AbstractAsyncContextManager[Send]:
     """Return a context manager with the `Send` of a new producer."""
     return _grpc_producer(step) if step.via == "grpc" else _python_producer(step)
 

@@ -38,7 +38,7 @@ def generate(seed: int) -> list[Step]:
 class _Writer:
     def __init__(self, random: Random) -> None:
         self.random = random
-        self.story = Story([Step("start", *random.choices(DEPLOYMENTS, (3, 3, 1, 2)))])
+        self.story = Story([Step("start", random.choices(DEPLOYMENTS, (3, 3, 1, 2))[0])])
 
     def add(self, verbs: dict[str, int]) -> None:
         for _ in range(_MAX_DRAWS):

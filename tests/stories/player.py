@@ -20,7 +20,7 @@ from typing import NoReturn
 
 from ledgermq import Admin, ClientError, Reader
 
-from .clients import TIMEOUT_S, Member, StepError, own, produce, producer
+from .clients import TIMEOUT_S, Member, StepError, open_producer, own, produce
 from .model import Model, Progress, Violation
 from .story import KEYS, RAFT_DEPLOYMENTS, Step, parse
 
@@ -106,7 +106,8 @@ class Player:
 
     async def send(self, step: Step) -> None:
         """Start producers together. With `seconds`, they continue during the next steps."""
-        starts = (self._stack.enter_async_context(producer(step)) for _ in range(step.producers))
+        enter = self._stack.enter_async_context
+        starts = (enter(open_producer(step)) for _ in range(step.producers))
         for name, send in zip("xyz", await asyncio.gather(*starts), strict=False):
             label = f"s{len(self._story.steps) - 1}{'' if step.equal else name}"
             self._sending.append(self._begin(step, produce(step, send, label, self._model)))
