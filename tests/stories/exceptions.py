@@ -15,6 +15,7 @@ class Manual(Enum):
         "python.md",
         "a `Consumer` with a backlog repeats finished messages at a deploy",
     )
+    POLLED_QUEUE_MOVES = "python.md", "A queue that moves to or from it repeats its uncommitted"
     NO_RETRIES = "clients.md", "read no retries; these stay in the lag"
     RESIZE = "scale.md", "**new messages can overtake the backlog of their key**"
     UNORDERED_CUT = "guarantees.md", "keep each key in order for ordered consumers"

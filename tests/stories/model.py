@@ -156,8 +156,11 @@ class Model:
         if self._took("kill", name="leader"):
             return Manual.KILL_REPEATS
         members = self._took("join", group=group)
+        pulling = [m.kind for m in members if m.kind in PULLING and m.handler != "idle"]
+        if len(pulling) > 1 and "PullConsumer" in pulling:
+            return Manual.POLLED_QUEUE_MOVES
         is_ordered = self.story.groups[group].order != "none"
-        if is_ordered and len(members) > 1 and any(m.kind in PULLING[:2] for m in members):
+        if is_ordered and len(members) > 1 and {*pulling} - {"PullConsumer"}:
             return Manual.ORDERED_DEPLOY
         return None
 
