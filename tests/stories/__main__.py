@@ -1,4 +1,4 @@
-"""Plays generated stories, compares each failure with the last release, and shrinks it."""
+"""Plays generated stories, shrinks each failure, and compares it with the last release."""
 
 import math
 import random
@@ -28,7 +28,7 @@ class Failure(NamedTuple):
     name: str
     steps: list[Step]
     violations: list[Violation]
-    verdict: str
+    verdict: str = "not compared with the last release yet"
 
     def report(self, path: Path) -> None:
         notes = (
@@ -83,7 +83,7 @@ def main(
                 name, steps = str(source), generate(source)
             played.append(name)
             if found := tested.play(steps, out / name):
-                failures.append(failure := Failure(name, steps, found, compare(steps, released)))
+                failures.append(failure := Failure(name, steps, found))
                 failure.report(out / f"{name}.story")
 
     def shrink(failure: Failure) -> None:
@@ -91,18 +91,19 @@ def main(
             found = tested.play(steps) if time.monotonic() < end_s else []
             return failure.violations[0].rule in dict(found)
 
-        if (steps := shrink_story(failure.steps, fails)) != failure.steps:
-            shrunk = failure._replace(steps=steps, verdict=compare(steps, released))
-            shrunk.report(out / f"{failure.name}-shrunk.story")
+        steps = shrink_story(failure.steps, fails)
+        shrunk = failure._replace(steps=steps, verdict=compare(steps, released))
+        shrunk.report(out / f"{failure.name}-shrunk.story")
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the clusters stop
-    with ThreadPoolExecutor(jobs) as pool, Stage(commit) as tested, Stage(last) as released:
+    with Stage(commit) as tested, Stage(last) as released, ThreadPoolExecutor(jobs) as pool:
         try:
             list(pool.map(search, range(jobs)))
             end_s = time.monotonic() + 60 * shrink_minutes
             list(pool.map(shrink, failures))
         finally:
-            end_s = 0
+            tested.interrupt()
+            released.interrupt()
     print(f"{len(failures)} of {len(played)} stories failed", "" if files else f"from seed {first}")
     sys.exit(bool(failures))
 

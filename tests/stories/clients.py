@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import sys
 import time
 import zlib
@@ -30,6 +31,12 @@ class StepError(Exception):
 def own(name: str) -> str:
     """Return the name of a topic or group in the cluster, which several stories share."""
     return f"{name}-{os.getpid()}"
+
+
+def is_of_others(text: str) -> bool:
+    """Whether a text names a topic or group of another story, and none of this one."""
+    stories = re.findall(r"\b[Tg]\d*-(\d+)", text)
+    return bool(stories) and str(os.getpid()) not in stories
 
 
 @asynccontextmanager

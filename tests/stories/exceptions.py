@@ -18,6 +18,7 @@ class Manual(Enum):
     POLLED_QUEUE_MOVES = "python.md", "A queue that moves to or from it repeats its uncommitted"
     NO_RETRIES = "clients.md", "read no retries; these stay in the lag"
     RESIZE = "scale.md", "**new messages can overtake the backlog of their key**"
+    SPLIT_KEYS = "keys.md", "`mqadmin doctor` names the topic for an hour"
     UNORDERED_CUT = "guarantees.md", "keep each key in order for ordered consumers"
 
 

@@ -16,7 +16,7 @@ from .story import FAULTS, PULLING, RAFT_DEPLOYMENTS, Step, Story
 
 SEND_BOUND_S = 10
 # The longest pause of deliveries. Leases and the routes of clients last 30 s.
-DELIVERY_BOUND_S, DISTURBED_BOUND_S = 20, 70
+DELIVERY_BOUND_S, DISTURBED_BOUND_S = 20, 45
 
 
 class Violation(NamedTuple):
@@ -171,6 +171,10 @@ class Model:
             return Manual.RESIZE
         polls = self._took("join", group=group, kind="PullConsumer")
         return Manual.UNORDERED_CUT if polls and self._took("spread") else None
+
+    def may_report(self, problem: str) -> Manual | None:
+        """Return why `doctor` may name a problem although all messages are handled."""
+        return Manual.SPLIT_KEYS if "in two queues" in problem and self._took("resize") else None
 
     def may_refuse(self, step: Step) -> Refusal | None:
         """Return the refusal that would prevent harm at this step, which is the last one."""

@@ -1,4 +1,4 @@
-"""Plays one story from the standard input, and prints its violations as JSON.
+"""Plays the story in its argument, and prints its violations as JSON.
 
 It runs in a process of its own, with the `ledgermq` of any release, and finds its cluster in the
 environment. Each verb is a method of `Player`.
@@ -20,7 +20,7 @@ from typing import NoReturn
 
 from ledgermq import Admin, ClientError, Reader
 
-from .clients import TIMEOUT_S, Member, StepError, open_producer, own, produce
+from .clients import TIMEOUT_S, Member, StepError, is_of_others, open_producer, own, produce
 from .model import Model, Progress, Violation
 from .story import KEYS, RAFT_DEPLOYMENTS, Step, parse
 
@@ -214,17 +214,24 @@ class Player:
         well = [g for g in self._story.groups if self._story.workers(g)]
         well = [group for group in well if not self._model.unfinished(group)]
         while well:
-            try:
-                await mqadmin("doctor", "-g", own(well[-1]))
+            if not (problems := await self._problems(well[-1])):
                 well.pop()
-            except StepError as e:
-                if time.monotonic() > end_s:
-                    finish(Violation("doctor", str(e)))
-                await asyncio.sleep(4)
+            elif time.monotonic() > end_s:
+                finish(Violation("doctor", "; ".join(problems)))
+            else:
+                await asyncio.sleep(10)
+
+    async def _problems(self, group: str) -> list[str]:
+        try:
+            output = await mqadmin("doctor", "--json", "-g", own(group))
+        except StepError as e:
+            output = str(e)
+        found = (f"{one['problem']} ({one['evidence']})" for one in json.loads(output))
+        return [text for text in found if not (is_of_others(text) or self._model.may_report(text))]
 
 
 async def main() -> None:
-    start, *steps = parse(sys.stdin.read())
+    start, *steps = parse(sys.argv[1])
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(64))
     async with Admin(timeout=TIMEOUT_S) as admin, AsyncExitStack() as stack:
         await Player(start, admin, stack).play(steps)

@@ -47,6 +47,11 @@ class Stage(ExitStack):
         self._env.pop("PYTHONDONTWRITEBYTECODE", None)
         self._shared: dict[str, dict[str, str]] = {}
         self._lock = threading.Lock()
+        self._interrupted = threading.Event()
+
+    def interrupt(self) -> None:
+        """Make running and later calls of `play` raise `InterruptedError`."""
+        self._interrupted.set()
 
     def play(self, steps: list[Step], logs: Path | None = None) -> list[Violation]:
         """Play a story, from any thread; if it fails, the folder `logs` gets all logs."""
@@ -60,7 +65,7 @@ class Stage(ExitStack):
                         self._shared[deployment] = self.enter_context(self._cluster(deployment))
                 env = self._shared[deployment]
             home = Path(stack.enter_context(TemporaryDirectory()))
-            found = _run_player(steps, env, home)
+            found = _run_player(steps, env, home, self._interrupted)
             if found and logs:
                 copytree(home, logs, dirs_exist_ok=True)
                 copytree(Path(env["STORE_ROOT"], "logs"), logs / "servers", dirs_exist_ok=True)
@@ -81,26 +86,22 @@ class Stage(ExitStack):
             yield env
 
 
-def _run_player(steps: list[Step], env: dict[str, str], home: Path) -> list[Violation]:
-    with (
-        (home / "player.log").open("w") as log,
-        subprocess.Popen(
-            [sys.executable, "-c", _PLAYER],
-            env=env | {"HOME": str(home)},
-            cwd=home,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=log,
-            process_group=0,
-        ) as player,
-    ):
-        try:
-            output, _ = player.communicate(to_text(steps).encode(), _STORY_S)
-        except subprocess.TimeoutExpired:
-            return [Violation("error", f"no end within {_STORY_S} s")]
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(player.pid, signal.SIGKILL)  # also its gRPC programs
-    if not output:
-        return [Violation("error", (home / "player.log").read_text()[-500:])]
-    return [Violation(*fields) for fields in json.loads(output)]
+def _run_player(
+    steps: list[Step], env: dict[str, str], home: Path, interrupted: threading.Event
+) -> list[Violation]:
+    log, verdict = home / "player.log", home / "verdict.json"
+    with log.open("w") as errors, verdict.open("w") as output:
+        argv, env = [sys.executable, "-c", _PLAYER, to_text(steps)], env | {"HOME": str(home)}
+        player = subprocess.Popen(
+            argv, env=env, cwd=home, stdout=output, stderr=errors, process_group=0
+        )
+    for _ in range(_STORY_S):
+        if interrupted.wait(1) or player.poll() is not None:
+            break
+    with suppress(ProcessLookupError):
+        os.killpg(player.pid, signal.SIGKILL)  # also its gRPC programs
+    player.wait()
+    if interrupted.is_set():
+        raise InterruptedError
+    found = json.loads(verdict.read_text() or json.dumps([("no verdict", log.read_text()[-500:])]))
+    return [Violation(*fields) for fields in found]
