@@ -148,12 +148,14 @@ class Obstacle(NamedTuple):
         cut: the sentence about the cut at which the group waits.
         lock: the client that has locked it.
         full_disk: the use of the disk, if the broker rejects messages because of it.
+        filter_wait: a message waits for a member with another filter.
     """
 
     denial: str = ""
     cut: str = ""
     lock: str = ""
     full_disk: str = ""
+    filter_wait: bool = False
 
 
 class GroupFacts(NamedTuple):

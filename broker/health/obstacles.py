@@ -7,11 +7,14 @@ from typing import Final
 from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.delivery.filter_conflicts import FilterConflicts
+from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.queue_modes import QueueModes
 from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.bodies.health import Cause
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.names import PERM_READ
@@ -32,6 +35,7 @@ class Obstacles:
         locks: OrderLocks,
         layouts: Layouts,
         modes: QueueModes,
+        filters: FilterConflicts,
     ) -> None:
         self._config = config
         self._metadata = engine.metadata
@@ -39,6 +43,7 @@ class Obstacles:
         self._locks = locks
         self._layouts = layouts
         self._modes = modes
+        self._filters = filters
         self._guard = access.guard
 
     def rejected_groups(self) -> list[str]:
@@ -53,6 +58,12 @@ class Obstacles:
     def rejected_pulls(self, group: str) -> str:
         """Return why a group by key rejects the pulls of a member; "" if it does not."""
         return self._modes.rejection(group)
+
+    def skipped(self, group: str) -> list[Cause]:
+        """Return a cause for each topic in which a member has skipped what another one wanted."""
+        names = self._metadata.offsets.get(group, ())
+        found = ((topic, self._filters.skipped_since_ms(group, topic)) for topic in names)
+        return [Cause(topic=topic, since_ms=since_ms) for topic, since_ms in found if since_ms]
 
     def rejection(self, group: str, now: Now) -> str:
         """Return why the access guard keeps rejecting a group's clients; "" if it does not."""
@@ -73,8 +84,9 @@ class Obstacles:
                 cuts[topic] = await self._cut(group, topic)
             key = MessageQueue(broker_name=self._config.broker_name, topic=topic, queue_id=queue_id)
             cut = cuts[topic] if is_at_cut else ""
+            waits = self._filters.is_waiting(GroupQueue(group, *queue.place), queue.head)
             found[queue.place] = Obstacle(
-                self._denial(group, topic), cut, self._locks.holder(group, key), disk
+                self._denial(group, topic), cut, self._locks.holder(group, key), disk, waits
             )
         return found
 

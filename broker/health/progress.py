@@ -48,6 +48,7 @@ class Progress(NamedTuple):
         max_wait_ms: the group's wait limit; 0: it has none.
         is_blocked: an inspection has found why a queue does not move.
         rejected_pulls: see `Obstacles.rejected_pulls`.
+        skipped: see `Obstacles.skipped`.
         failures: see `Outcomes.failures`.
         retried: a message that has failed many times, and waits for its next delivery.
         crashes: see `Restarts.causes`.
@@ -72,6 +73,7 @@ class Progress(NamedTuple):
     crashing: Cause | None = None
     upgrades: dict[str, str] | None = None
     unsubscribed: Sequence[Backlog] = ()
+    skipped: Sequence[Cause] = ()
 
     def names_lack_a_subscriber(self) -> Iterator[Cause]:
         """Yield a cause if messages of a lite consumer group wait for a subscription."""

@@ -76,6 +76,7 @@ OF_ANY_STALL: Final[StallRules] = (
     Rule(lambda s: not s.group.facts.members and s.group.facts.rejection, 0, _FINE),
     Rule(lambda s: not s.group.facts.members, _AFTER_STALL, Kind.NO_MEMBERS),
     Rule(lambda s: s.obstacle.denial, CONFIRM, Kind.MISSING_RIGHTS),
+    Rule(lambda s: s.obstacle.filter_wait and not s.runs_long, CONFIRM, Kind.FILTER_WAIT),
     Rule(lambda s: s.obstacle.cut and s.group.moves, 0, _FINE),
     Rule(lambda s: s.obstacle.cut, CONFIRM, Kind.CUT),
     Rule(lambda s: s.queue.is_at_key_limit and not s.group.moves, CONFIRM, Kind.KEY_LIMIT),
@@ -135,6 +136,7 @@ OF_MEMBERS: Final[Sequence[Rule[StalledGroup, Iterable[Cause]]]] = (
 )
 OF_PROGRESS: Final[Sequence[Rule[Progress, Iterable[Cause]]]] = (
     Rule(Progress.a_member_may_not_pull, CONFIRM, Kind.REJECTED_PULLS),
+    Rule(lambda progress: progress.skipped, 0, Kind.SKIPPED_MESSAGES),
     Rule(Progress.most_deliveries_fail, CONFIRM, Kind.FAILING_HANDLER),
     Rule(Progress.a_retry_has_failed_often, 0, Kind.RETRIED_MESSAGE),
     Rule(Progress.members_crash, 0, Kind.CRASH_LOOP),

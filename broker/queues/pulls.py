@@ -74,7 +74,7 @@ def sql_limits(comparisons: int) -> tuple[int, int]:
 
     `comparisons` are those of the filter.
     """
-    return min(_SCAN_RECORDS, _SCAN_COMPARISONS // max(comparisons, 1)), _SCAN_BYTES
+    return min(_SCAN_RECORDS, _SCAN_COMPARISONS // max(comparisons, 1) or 1), _SCAN_BYTES
 
 
 def select_matches(

@@ -37,6 +37,10 @@ def _has_layouts(metadata: Metadata) -> bool:
     return any(topic.layout for topic in metadata.topics.values())
 
 
+def _waits_for_filters(metadata: Metadata) -> bool:
+    return any(group.waits_for_filters for group in metadata.groups.values())
+
+
 def _has_user_order(metadata: Metadata) -> bool:
     records = metadata.user_store.records.values()
     return any(cell.order for record in records for cell in record.cells.values())
@@ -63,6 +67,7 @@ class Feature(Enum):
     ARCHIVE = "archive", "an archive", lambda m: m.archive is not None
     RESERVE_TIME = "ttl", "retention times of topics", lambda m: bool(m.expiry.topics)
     STALE_MARKS = "stale", "marks of stale offsets", lambda m: bool(m.stale_marks.topics)
+    FILTERS = "fw", "filter.conflict", _waits_for_filters
     KEYS = "keys", "order by key", lambda m: m.offset(*KEYS_USED) is not None
     PARKING = "parked", "parked names", lambda m: m.offset(*PARKING_USED) is not None
 

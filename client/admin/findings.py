@@ -32,9 +32,24 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         " whether the consumers work",
         "Remove other files from the disk, or enlarge it",
     ),
+    Kind.SKIPPED_MESSAGES: (
+        "has skipped messages of {topic} that one of its members wanted",
+        "Its members had different filters within the last hour, as in a deploy",
+        "To prevent this: mqadmin updateSubGroup -c CLUSTER -g {group} --attributes"
+        " +filter.conflict=wait. To get them, run this once all members have the new filter; it"
+        " also repeats all later messages of {topic}: mqadmin resetOffsetByTime -g {group} -t"
+        " {topic} -s {since_ms}",
+    ),
+    Kind.FILTER_WAIT: (
+        "waits in {topic} for a member with another filter",
+        "With filter.conflict=wait, a member stops at a message that only other members want",
+        "Finish the deploy, so that all members have the same filter. Give different programs"
+        " different groups",
+    ),
     Kind.DIFFERENT_SUBSCRIPTIONS: (
         "subscribe differently",
-        "All members share the queues, so each loses the messages that another one gets",
+        "All members share the queues, so each loses the messages that another one gets. With"
+        " filter.conflict=wait, these messages wait instead",
         "Give each kind of consumer a group of its own",
     ),
     Kind.UNREADABLE_QUEUE: (
@@ -248,6 +263,9 @@ def is_problem(state: str, kind: str) -> bool:
 
 def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupHealth:
     """Return a report in words; `stacks` has those of its causes, by their positions."""
+    skipped = [cause for cause in report.causes if cause.since_ms]
+    for cause in skipped:  # one reset moves all broker groups
+        cause.since_ms = min(other.since_ms for other in skipped if other.topic == cause.topic)
     findings = (_finding(group, c, stacks.get(n, "")) for n, c in enumerate(report.causes))
     return GroupHealth(
         str(report.state),
@@ -276,6 +294,7 @@ def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
     # A client chooses its id, and an operator may paste the command into a shell.
     client = _shell_word(cause.clients[0]) if cause.clients else "<client id>"
     names = {"group": group, "topic": cause.topic, "client": client, "kind": cause.kind}
+    names["since_ms"] = str(cause.since_ms)
     if cause.stuck_keys:
         names["key"], repair = _shell_word(cause.stuck_keys[0]), _SKIP_KEY
     subject = "the consumers of the" if cause.kind == Kind.DIFFERENT_SUBSCRIPTIONS else "the"
@@ -313,6 +332,7 @@ def _evidence(cause: Cause) -> list[str]:
     removal = f"in {_span(cause.left_ms)}" if cause.left_ms else "at any time"
     return [
         cause.detail,
+        f"{cause.broker_name} has such messages" * bool(cause.since_ms),
         f"the oldest stuck keys: {', '.join(map(repr, cause.stuck_keys))}" * bool(cause.stuck_keys),
         f"the message {' '.join(filter(None, message))}" if any(message) else "",
         f"{cause.failures} deliveries have failed" if cause.failures else "",

@@ -285,7 +285,7 @@ class Member(Inbox[Received]):
     async def _may_pull(self, queue: MessageQueue) -> None:
         """Wait for the first poll, and until the leader keeps pops from moving the offset."""
         if self._options.active and queue.broker_name not in self._announced:
-            if self.is_idle:  # this commits "latest", so that a restart skips no message
+            if self.is_idle and not self._is_listed_idle:  # such a broker stores no "latest"
                 await self._start_offsets.first_offset(queue, _MEMBERS_TIMEOUT_MS)
             await self._has_polled.wait()
             own = [self._consumer_data()]

@@ -54,6 +54,7 @@ from .subscribed_names import SubscribedNames
 
 log = get_logger(__name__)
 
+_REGISTER_MS = 1000
 MAX_BATCH = 32
 _ANY_QUEUE = -1
 # A pop waits this long at one broker, and a shorter time if there are several to ask.
@@ -194,6 +195,8 @@ class Pops:
         await self.instance.start(self._subscriptions, self.timeout_ms)
         async with self.instance.closed_on_error():
             await self._start_offsets.record_end_offsets(self._queues())
+            # From now on, "latest" and this member's filters count for the other members.
+            await self.instance.register_at(self._leaders(), _REGISTER_MS)
             if self.attributes:
                 with suppress(NoLeader):  # the first pop checks it
                     await self.begin()
@@ -205,6 +208,10 @@ class Pops:
     def _queues(self) -> set[MessageQueue]:
         routes = map(self.instance.routes.cached, self._subscriptions)
         return {queue for route in routes if route for queue in route.read_queues}
+
+    def _leaders(self) -> set[str]:
+        routes = filter(None, map(self.instance.routes.cached, self._subscriptions))
+        return {address for route in routes for address in route.addresses(masters_only=True)}
 
     async def begin(self) -> None:
         """Set the group's offset to `start` in the queues where it has no offset yet."""

@@ -60,14 +60,17 @@ class QueueCalls(LeaderCalls):
 
     # --- offsets ------------------------------------------------------------------------------
 
-    async def committed(self, queue: MessageQueue, timeout_ms: int) -> int | None:
-        """Return the group's committed offset; None if it has none."""
+    async def committed(
+        self, queue: MessageQueue, timeout_ms: int, *, or_latest: bool = False
+    ) -> int | None:
+        """Return the group's committed offset; else None, or that of "latest" if asked."""
         header = QueryConsumerOffsetRequest(
             consumer_group=self._group,
             topic=queue.topic,
             queue_id=queue.queue_id,
             # Otherwise brokers return 0 for a queue whose first message is recent.
             set_zero_if_not_found=False,
+            or_latest=or_latest or None,
         )
         try:
             reply = await self.ask(

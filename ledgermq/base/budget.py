@@ -191,7 +191,7 @@ async def join(parts: Iterable[bytes]) -> bytes:
     return b"".join(await gather(parts))
 
 
-def sweep(items: Sequence[T], visit: Callable[[T], None], at: int = 0) -> None:
+def sweep(items: Sequence[T], visit: Callable[[T], object], at: int = 0) -> None:
     """A long job without a task: visit some items now, and the others in later iterations."""
     try:
         while at < len(items):

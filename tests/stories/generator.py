@@ -11,7 +11,8 @@ _VERBS = {
     "send": 8, "join": 6, "stop": 4, "drain": 2, "pause": 1,
     "resize": 2, "spread": 1, "close": 2, "replay": 2,
 }  # fmt: skip
-_FAULT_SHARE = 0.25
+# Of the stories; of the steps after which a worker runs.
+_FAULT_SHARE, _DEPLOY_SHARE = 0.25, 0.15
 _MAX_DRAWS = 1000
 
 
@@ -26,6 +27,9 @@ def generate(seed: int) -> list[Step]:
     fault_at = random.randrange(length) if random.random() < _FAULT_SHARE else None
     for number in range(length):
         writer.add(_VERBS)
+        if any(map(story.workers, story.groups)) and random.random() < _DEPLOY_SHARE:
+            writer.add({"traffic": 1})
+            writer.add({"deploy": 1})
         if number == fault_at:
             writer.add({"traffic": 1})
             writer.add({"restart": 1, "kill": 1})
@@ -77,6 +81,10 @@ class _Writer:
                 return Step(verb, topic.name, queues=topic.queues + number)  # never fewer
             case "close":
                 return Step(verb, pick(*story.topics))
+            case "deploy":
+                group, topics = story.groups[pick(*story.groups)], pick("", *story.topics)
+                tags = "*" if group.tags == "*" else pick("*", "b||c")
+                return Step(verb, group.name, topics=topics, tags=tags, seconds=pick(0, 2))
             case "replay":
                 return Step(verb, pick(*story.groups))
             case "restart":

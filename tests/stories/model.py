@@ -51,14 +51,17 @@ class Progress:
     """What a consumer group has done since its start or its last replay.
 
     Attributes:
-        since_s: it wants the messages that were sent from then on.
+        since_s: it wants the messages of each subscription that were sent from then on.
         handled: bodies, in the order in which their handlers succeeded.
         failed: the bodies for which a handler has failed.
     """
 
-    since_s: float = math.inf
+    since_s: dict[Step, float] = field(default_factory=dict)
     handled: list[str] = field(default_factory=list)
     failed: set[str] = field(default_factory=set)
+
+    def wants(self, sent: Sent) -> bool:
+        return any(g.wants(sent.step) and sent.begin_s >= s for g, s in self.since_s.items())
 
 
 class Model:
@@ -74,14 +77,11 @@ class Model:
         return [s for s in steps if all(getattr(s, k) == v for k, v in options.items())]
 
     def _matching(self, name: str) -> list[Sent]:
-        group = self.story.groups[name]
-        sent = (one for one in self.sent if group.reads(one.step.name))
-        return [one for one in sent if {"*", one.step.tag} & {*group.tags.split("||")}]
+        return [one for one in self.sent if self.story.groups[name].wants(one.step)]
 
     def unfinished(self, group: str) -> Counter[str]:
         progress = self.progress[group]
-        since_s = progress.since_s if self.story.groups[group].start == "latest" else 0
-        wanted = (m.body for m in self._matching(group) if m.queue and m.begin_s >= since_s)
+        wanted = (one.body for one in self.sent if one.queue and progress.wants(one))
         return Counter(wanted) - Counter(progress.handled)
 
     def awaited(self) -> dict[str, list[str]]:
@@ -155,7 +155,7 @@ class Model:
     def _may_repeat(self, group: str) -> Manual | None:
         if self._took("kill", name="leader"):
             return Manual.KILL_REPEATS
-        members = self._took("join", group=group)
+        members = self._took("join", group=group) * (1 + len(self._took("deploy", name=group)))
         pulling = [m.kind for m in members if m.kind in PULLING and m.handler != "idle"]
         if len(pulling) > 1 and "PullConsumer" in pulling:
             return Manual.POLLED_QUEUE_MOVES

@@ -93,11 +93,22 @@ class Player:
         member = Member(step, self._model)
         self._members[step.name] = member, self._begin(step, member.run())
         await member.started.wait()
-        # A consumer that pops fixes "latest" with its first request.
-        if step.handler != "idle" and self._story.groups[step.group].start == "latest":
-            await asyncio.sleep(_SETTLE_S)
-            progress = self._model.progress[step.group]
-            progress.since_s = min(progress.since_s, time.monotonic())
+        group, since_s = self._story.groups[step.group], self._model.progress[step.group].since_s
+        if step.handler != "idle" and group not in since_s:
+            if step.kind in {"PullConsumer", "grpc"}:  # they subscribe just after their start
+                await asyncio.sleep(_SETTLE_S)
+            since_s[group] = time.monotonic()
+
+    async def deploy(self, step: Step) -> None:
+        """Replace each member in turn; both run for `seconds`."""
+        if step.tags != "*":
+            await self._set_attribute(step.name, "+filter.conflict=wait")
+        for member in [m for m in self._story.members.values() if m.group == step.name]:
+            old, running = self._members[member.name]
+            await self.join(member)
+            await asyncio.sleep(step.seconds)
+            old.stopping.set()
+            await running
 
     async def stop(self, step: Step) -> None:
         member, running = self._members.pop(step.name)
@@ -138,8 +149,12 @@ class Player:
     async def group(self, step: Step) -> None:
         """Name the subscription of a consumer group; only one by key needs a command."""
         if step.order == "key":
-            options = "-g", own(step.name), "--attributes", "+order.by=key"
-            await mqadmin("updateSubGroup", *self._cluster, *options)
+            await self._set_attribute(step.name, "+order.by=key")
+        if step.start == "earliest":
+            self._model.progress[step.name].since_s[step] = 0
+
+    async def _set_attribute(self, group: str, change: str) -> None:
+        await mqadmin("updateSubGroup", *self._cluster, "-g", own(group), "--attributes", change)
 
     async def resize(self, step: Step) -> None:
         await self._admin.create_topic(own(step.name), queues=step.queues)
@@ -158,7 +173,7 @@ class Player:
         """Let a consumer group that has caught up read everything again."""
         await self._judge()
         group = self._story.groups[step.name]
-        self._model.progress[group.name] = Progress(since_s=0)
+        self._model.progress[group.name] = Progress({group: 0})
         if group.order == "lite":
             member, _ = self._members[self._story.workers(group.name)[0].name]
             for key in KEYS:

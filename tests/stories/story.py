@@ -6,6 +6,7 @@ A story has one line for each step: `VERB NAME OPTION=VALUE ...`. `player.py` ex
 from collections.abc import Iterable
 
 import msgspec
+from msgspec.structs import replace
 
 RAFT_DEPLOYMENTS = ("dledger", "two-groups")
 DEPLOYMENTS = (*RAFT_DEPLOYMENTS, "single", "2m-noslave")
@@ -64,6 +65,9 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     def reads(self, topic: str) -> bool:
         return topic in self.topics.split(",")
 
+    def wants(self, send: "Step") -> bool:
+        return self.reads(send.name) and bool({"*", send.tag} & {*self.tags.split("||")})
+
 
 _POSITIONAL = ("verb", "name")
 
@@ -98,7 +102,16 @@ class Story:
             tables[step.verb][step.name] = step
         elif step.verb == "stop":
             del self.members[step.name]
+        elif step.verb == "deploy":
+            self.groups[step.name] = self._widened(step)
         return True
+
+    def _widened(self, deploy: Step) -> Step:
+        """Return the consumer group after a deploy, which may add a topic and tags."""
+        group = self.groups[deploy.name]
+        topics = ",".join(sorted({*group.topics.split(","), deploy.topics} - {""}))
+        tags = group.tags if "*" in (group.tags, deploy.tags) else f"{group.tags}||{deploy.tags}"
+        return replace(group, topics=topics, tags=tags)
 
     def workers(self, group: str) -> list[Step]:
         """Return the running members of a consumer group that are not idle."""
@@ -131,6 +144,8 @@ class Story:
                 return topic is not None and not is_spread
             case "close":
                 return topic is not None
+            case "deploy":
+                return bool(self.workers(step.name)) and self._allows(self._widened(step))
             case "replay":
                 return bool(self.workers(step.name))
             case "restart" | "kill":

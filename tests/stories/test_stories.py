@@ -9,7 +9,7 @@ from tests.support.cluster import ROOT
 
 from . import exceptions
 from .generator import generate
-from .model import Model, Sent
+from .model import Model, Progress, Sent
 from .player import Player
 from .shrinking import shrink_story
 from .story import DEPLOYMENTS, FAULTS, KINDS, Story, parse, to_text
@@ -70,7 +70,7 @@ def test_model(more: str, stored: str, handled: str, rules: str) -> None:
         Sent(steps[5 if body == "x" else 4], body, "k", at, at + 0.5, queue="q")
         for at, body in enumerate("12x")
     ]
-    model.progress["g"].handled += handled
+    model.progress["g"] = Progress({steps[2]: 0}, list(handled))
     found = *model.judge_log(log), *model.judge_arrivals(), *model.judge_group("g", log)
     assert ", ".join(dict(found)) == rules
 

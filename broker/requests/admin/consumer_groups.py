@@ -31,6 +31,7 @@ from ledgermq.remoting.bodies.consumer import (
     ProducerTable,
 )
 from ledgermq.remoting.bodies.group import (
+    FILTER_CONFLICT,
     LITE_TOPIC,
     ORDER_BY,
     PRIORITY_FACTOR,
@@ -66,7 +67,12 @@ _MAX_SETTINGS_BYTES: Final = 1 << 20
 
 def features_of(command: RemotingCommand) -> Iterator[Feature]:
     """Yield the features that the settings of a consumer group use."""
-    uses = {PRIORITY_FACTOR: Feature.PRIORITIES, ORDER_BY: Feature.KEYS, LITE_TOPIC: Feature.KEYS}
+    uses = {
+        PRIORITY_FACTOR: Feature.PRIORITIES,
+        ORDER_BY: Feature.KEYS,
+        LITE_TOPIC: Feature.KEYS,
+        FILTER_CONFLICT: Feature.FILTERS,
+    }
     for name, feature in uses.items():
         if f'"+{name}"'.encode() in command.body:
             yield feature

@@ -1,6 +1,7 @@
 """Requests of clients about themselves and their groups."""
 
 from ledgermq.base.errors import PeerError
+from ledgermq.broker.delivery.latest import record_subscription
 from ledgermq.broker.filter.sql import filter_of
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
@@ -79,8 +80,12 @@ async def _answer_heartbeat(
     data: HeartbeatData,
     change: HeartbeatChange,
 ) -> RemotingCommand:
+    arrived_ms = broker.engine.wall_ms()
     for consumer in data.consumer_data_set:
         await broker.manager.ensure_group(consumer.group_name)
+        if member := broker.clients.member(consumer.group_name, connection):
+            record_subscription(broker.engine, consumer.group_name, member, arrived_ms)
+            broker.filters.follow(consumer.group_name, member)
     # The kind of a member, or what it reads, may change without a rebalance.
     broker.manager.on_change([consumer.group_name for consumer in data.consumer_data_set])
     # Only 5.x clients that omit their topics read this field; upstream sends "true" to all others.
@@ -102,7 +107,10 @@ def unregister(
 ) -> HandlerResult:
     """Remove a client from groups."""
     header = UnregisterClientRequest.of(command)
+    member = broker.clients.member(header.consumer_group or "", connection)
     change = broker.clients.unregister(connection, header.producer_group, header.consumer_group)
+    if header.consumer_group and member and not header.may_continue:
+        broker.filters.follow(header.consumer_group, member, has_ended=True)
     if header.consumer_group and broker.clients.disinherit(
         header.consumer_group, header.client_id or ""
     ):

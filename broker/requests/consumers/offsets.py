@@ -5,11 +5,13 @@ import asyncio
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.latest import subscribed_ms
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.remoting.bodies.group import DelayOffsetTable
+from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
@@ -28,12 +30,13 @@ _GO_ANSWER_DELAY_S = 0.1
 @serves(RequestCode.QUERY_CONSUMER_OFFSET)
 def query_offset(
     broker: RequestContext, connection: Connection, command: RemotingCommand
-) -> RemotingCommand:
+) -> HandlerResult:
     """The queue offset that a group reads next.
 
     Without a stored offset the answer is 0 if the queue's first message is still recent, so that
-    the group misses no message of a young queue. Otherwise it is code 22, and the client applies
-    its own policy. Source: ConsumerManageProcessor of RocketMQ.
+    the group misses no message of a young queue. A member that asks for "latest" gets the group's
+    moment. Otherwise it is code 22, and the client applies its own policy.
+    Source: ConsumerManageProcessor of RocketMQ.
     """
     header = QueryConsumerOffsetRequest.of(command)
     topics.refuse_internal(header.topic)
@@ -45,6 +48,8 @@ def query_offset(
         is_young = broker.reader.min_offset(topic, queue_id) <= 0
         if is_young and broker.reader.first_in_memory(topic, queue_id):
             offset = 0
+    if offset is None and (moment_ms := _latest_ms(broker, connection, command, header)):
+        return _offset_at(broker, header, moment_ms)
     if offset is None:
         raise PeerError(
             ResponseCode.QUERY_NOT_FOUND,
@@ -52,6 +57,30 @@ def query_offset(
         )
     member = broker.clients.member(group, connection)
     broker.modes.note_offset(GroupQueue(group, topic, queue_id), member, offset)
+    return response(ResponseCode.SUCCESS, ext=QueryConsumerOffsetResponse(offset=offset).to_ext())
+
+
+def _latest_ms(
+    broker: RequestContext,
+    connection: Connection,
+    command: RemotingCommand,
+    header: QueryConsumerOffsetRequest,
+) -> int | None:
+    """Return the moment for the sender. A program that polls may have its own rule for code 22."""
+    member = broker.clients.member(group := header.consumer_group, connection)
+    members = [member] if member else []
+    if not member and command.field(HOP_FIELD):  # it may be any of them
+        members += (m for m in broker.clients.pulling_members(group) if header.topic in m.topics)
+    is_classic = members and command.language != OWN_LANGUAGE
+    if header.or_latest or (is_classic and all(m.wants_latest and not m.polls for m in members)):
+        return subscribed_ms(broker.engine, group, header.topic, members)
+    return None
+
+
+async def _offset_at(
+    broker: RequestContext, header: QueryConsumerOffsetRequest, moment_ms: int
+) -> RemotingCommand:
+    offset = await broker.reader.offset_by_time(header.topic, header.queue_id, moment_ms, False)
     return response(ResponseCode.SUCCESS, ext=QueryConsumerOffsetResponse(offset=offset).to_ext())
 
 

@@ -195,19 +195,26 @@ class _Pop(Struct, eq=False):
         await take_unread(broker, p)
         if p.uncommitted or p.error:
             await self._committed(p)
-        if p.rest and (p.parts or self.connection.closed):
-            broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
+        self._wake_for_rest(p)
         if p.parts:
             self._deliver(p)
         elif p.problem is not None:
             raise p.problem
         elif mono_ms() >= self.deadline_ms:
             self._respond(p, ResponseCode.POLLING_TIMEOUT)
-        elif p.has_waited and not self.connection.closed:
+        elif p.has_waited and not (p.is_stopped or self.connection.closed):
             # A message or an ack that arrived meanwhile could not wake this pop, so look again.
             self.connection.limits.budget.put_off(self._run_late, Lane.SINGLE)
         else:
             self._hold(p)
+
+    def _wake_for_rest(self, p: Search) -> None:
+        """Let held pops look at the messages that this one has left."""
+        broker, header = self.broker, self.header
+        if p.is_stopped:
+            broker.filters.retry_pops(header.consumer_group, header.topic)
+        if p.rest and (p.parts or self.connection.closed):
+            broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
 
     async def _finish_staged(self, p: Search) -> None:
         try:

@@ -190,7 +190,12 @@ async def _scan(broker: RequestContext, p: Search, queue: GroupQueue, cursor: in
     table = keys.table(queue) or KeyTable(cursor)
     parks = broker.lite.parking.rule(queue) if p.subscriber else None
     gap_ms = broker.lite.expiration_ms(queue)
-    table.scan(span.wanted, span.offsets.stop, keys.room(queue), gap_ms, parks)
+    wanted = span.wanted
+    if span.foreign and broker.filters.waits(queue.group):
+        wanted = sorted(wanted + span.foreign)  # so only their own keys wait for them
+    elif span.foreign:
+        broker.filters.reached(queue, *span.foreign[0][::2])
+    table.scan(wanted, span.offsets.stop, keys.room(queue), gap_ms, parks)
     if table.cursor < span.offsets.stop:
         keys.full.add(queue)
     else:
@@ -274,6 +279,10 @@ async def _read_messages(
             read = range(run.start, min(run.stop, span.offsets.stop))
             messages.update((offset, max(offset + 1, span.offsets.start)) for offset in read)
             messages.update((offset, (key, span.record(offset))) for offset, key, _ in span.wanted)
+            for offset, _, stored_ms in span.foreign:
+                if broker.filters.reached(queue, offset, stored_ms):
+                    messages.pop(offset, None)
+                    p.is_stopped = True
             room -= len(span.records)
     return messages
 
@@ -336,8 +345,8 @@ def _keep(
             )
         elif following > row.first:
             table.skip(key, following)
-        elif p.problem is not None:
-            table.to_back(key)  # keys in the local log must not wait for the archive
+        elif p.problem is not None or p.is_stopped:
+            table.to_back(key)  # other keys must not wait for the archive, or for another member
     p.uncommitted += 1
     broker.popped.keys.store(queue, table, p.on_written)
     if offsets := sorted(records):

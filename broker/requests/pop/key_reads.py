@@ -12,7 +12,7 @@ from ledgermq.broker.queues.pulls import sql_limits
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.remoting.message import decode_properties, peek_record
 
-from .search import Search, find, read_records, without_handles
+from .search import Search, conflict_of_pop, find, read_records, without_handles
 
 
 class Span(NamedTuple):
@@ -21,6 +21,7 @@ class Span(NamedTuple):
     Attributes:
         offsets: their queue offsets. Those between the requested one and these no longer exist.
         wanted: queue offset, key and store time of those that pass the pop's filter.
+        foreign: the same of those that only other members want; see `Conflict`.
         records: of all messages, concatenated.
         ends: where each record ends there, after a leading 0.
     """
@@ -28,6 +29,7 @@ class Span(NamedTuple):
     offsets: range
     keys: list[str]
     wanted: list[tuple[int, str, int]]
+    foreign: list[tuple[int, str, int]]
     records: bytes
     ends: list[int]
 
@@ -51,8 +53,9 @@ async def read_span(
     is_retry = queue.topic != p.header.topic
     codes, sql = (None, None) if is_retry else (p.codes, p.sql)
     sql, count = own_copies(queue.topic, queue.group, broker.metadata.groups, sql), len(offsets)
-    if sql is not None:
-        count = min(count, sql_limits(sql.comparisons)[0])
+    conflict = conflict_of_pop(broker, p, queue)
+    if sql is not None or conflict is not None:
+        count = min(count, sql_limits(sum(one.comparisons for one in (sql, conflict) if one))[0])
         await p.will_wait()  # a filter may take long, so it must not delay a commit's responses
     try:
         found = await find(broker, p, queue, offsets.start, count, size, None)
@@ -64,12 +67,16 @@ async def read_span(
         return None
     read = range(found.next_offset - len(found.units), found.next_offset)
     cleaned = without_handles(found, records)
-    keys, wanted, ends = list[str](), list[tuple[int, str, int]](), [0]
+    span = Span(read, [], [], [], cleaned, ends := [0])
     stored = unpack_messages(cleaned)
     for offset, unit, (_, _, stored_ms, message) in zip(read, found.units, stored, strict=True):
         properties, at = decode_properties(message.properties), ends[-1]
         ends.append(at + (unit.size if cleaned is records else peek_record(cleaned, at).size))
-        keys.append(key := key_of(properties))
-        if (codes is None or unit.tags_code in codes) and (sql is None or sql.matches(properties)):
-            wanted.append((offset, key, stored_ms))
-    return Span(read, keys, wanted, cleaned, ends)
+        span.keys.append(key := key_of(properties))
+        if conflict is not None and conflict.is_foreign(properties):
+            span.foreign.append((offset, key, stored_ms))
+        elif (codes is None or unit.tags_code in codes) and (
+            sql is None or sql.matches(properties)
+        ):
+            span.wanted.append((offset, key, stored_ms))
+    return span

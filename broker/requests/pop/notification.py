@@ -4,10 +4,12 @@ A proxy serves many clients with one such request. Source: NotificationProcessor
 PollingInfoProcessor of RocketMQ.
 """
 
+import asyncio
 from collections.abc import Iterator
 from functools import partial
 
 from ledgermq.base.clock import mono_ms
+from ledgermq.broker.delivery.filter_conflicts import RETRY_S
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import retry_queues
 from ledgermq.broker.requests.consumers.group_creation import find_or_create
@@ -38,6 +40,8 @@ async def notify(
     """Respond as soon as there is a message for the group, or at the deadline."""
     header = NotificationRequest.of(command)
     await _ensure_group(broker, header.consumer_group)
+    if broker.filters.has_stopped_pops(header.consumer_group, header.topic):
+        await asyncio.sleep(RETRY_S)  # or its client would pop in vain without a pause
     return await _run(broker, connection, command, header, deadline_of(command, header.poll_time))
 
 

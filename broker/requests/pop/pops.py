@@ -43,6 +43,8 @@ from .search import (
     MAX_WORKER_KEYS,
     MAX_WORKER_MESSAGES,
     Search,
+    begin_at_latest,
+    conflict_of_pop,
     find,
     max_bytes,
     position,
@@ -79,8 +81,8 @@ def _needs_existing_topics(group: str, topic: str) -> bool:
     return topics.pop_problem(group, topic, ()) is not None
 
 
-async def take_unread(broker: RequestContext, p: Search) -> None:
-    """Check a pop, and take committed messages for it."""
+async def _prepare(broker: RequestContext, p: Search) -> list[GroupQueue]:
+    """Check a pop, set its filter and its order, and return its queues."""
     header, popped = p.header, broker.popped
     group = _check(broker, header)
     if not popped.is_ready:
@@ -98,7 +100,14 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
     is_plain = header.queue_id <= ANY_QUEUE and not header.order
     p.by_priority = is_plain and broker.metadata.topics[header.topic].has_priorities
     # A list, because the topic may be deleted meanwhile.
-    queues = list(_levels(broker, header, group)) if p.by_priority else _queues(broker, header)
+    return list(_levels(broker, header, group)) if p.by_priority else _queues(broker, header)
+
+
+async def take_unread(broker: RequestContext, p: Search) -> None:
+    """Check a pop, and take committed messages for it."""
+    header, popped, queues = p.header, broker.popped, await _prepare(broker, p)
+    if header.init_mode:
+        await begin_at_latest(broker, p, queues)
     broker.inherited_retries.popping[header.consumer_group] = header.topic
     if p.by_key or broker.clients.has_pullers(header.consumer_group, header.topic):
         queues = [queue for queue in queues if not broker.modes.skips(queue)]
@@ -314,6 +323,9 @@ async def _read(
         found = await find(broker, p, queue, offset, count, size, codes)
         if p.header.order and (limit := broker.layouts.limit(*queue)) is not None:
             stop_at(found, max(limit, offset))
+        if found.next_offset > offset and (conflict := conflict_of_pop(broker, p, queue)):
+            await p.will_wait()
+            p.is_stopped |= await broker.filters.check(conflict, queue, offset, found)
         records = await read_records(broker, p, queue, found) if found.units else b""
         if records is None:
             return None

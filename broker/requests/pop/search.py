@@ -3,7 +3,7 @@
 These coroutines run `Inline`, so each asks for a task before it waits.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from itertools import accumulate, pairwise
 from typing import Final
 
@@ -12,6 +12,8 @@ from msgspec import Struct
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.keys.subscribers import Subscriber
+from ledgermq.broker.delivery.latest import subscribed_ms
+from ledgermq.broker.filter.conflict import Conflict, selector_of
 from ledgermq.broker.filter.sql import Filter
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.log.stored_message import without_property
@@ -54,6 +56,7 @@ class Search(Struct, eq=False):
         error: why one of them has failed.
         problem: why a queue could not be read from the archive.
         has_waited: other work may have run since it has looked at a queue, or it has paused a scan.
+        is_stopped: it has reached a message that waits for a member with another filter.
     """
 
     connection: Connection
@@ -78,6 +81,7 @@ class Search(Struct, eq=False):
     error: PeerError | None = None
     problem: ArchiveReadError | None = None
     has_waited: bool = False
+    is_stopped: bool = False
 
     async def will_wait(self) -> None:
         """Prepare for a wait in the middle of the search."""
@@ -118,6 +122,35 @@ def position(broker: RequestContext, header: PopMessageRequest, queue: GroupQueu
         offset = _first_offset(broker, header, queue)
         broker.node.commit_offset(*queue, offset)
     return offset
+
+
+async def begin_at_latest(broker: RequestContext, p: Search, queues: Iterable[GroupQueue]) -> None:
+    """Give the queues without an offset that of the group's moment; see `delivery/latest.py`."""
+    for queue in queues:
+        if broker.popped.position(queue) is None and (
+            ms := subscribed_ms(broker.engine, *queue[:2])
+        ):
+            first = _first_offset(broker, p.header, queue)
+            if first:
+                await p.will_wait()
+                first = min(first, await broker.reader.offset_by_time(*queue[1:], ms, False))
+                await broker.popped.ready()
+            if broker.popped.position(queue) is None and queue.topic in broker.metadata.topics:
+                broker.node.commit_offset(*queue, first)
+
+
+def conflict_of_pop(broker: RequestContext, p: Search, queue: GroupQueue) -> Conflict | None:
+    """Return the conflict of a pop with the filters of the other members."""
+    header = p.header
+    if (p.codes is None and p.sql is None) or p.subscriber is not None:
+        return None
+    found = broker.filters.conflict(
+        queue.group, header.topic, selector_of(header.exp, header.exp_type)
+    )
+    if found is None or queue.topic == header.topic:
+        return found
+    # A pop takes all retries, but its client drops those with other tags.
+    return found._replace(codes=None) if broker.filters.waits(queue.group) else None
 
 
 def _first_offset(broker: RequestContext, header: PopMessageRequest, queue: GroupQueue) -> int:

@@ -87,6 +87,10 @@ class WaitingPops:
         """Wake the next held pop of a group, because an earlier pop has left messages behind."""
         self._polling.wake_one(f"{topic}@{group}", queue_id, [])
 
+    def wake_group(self, group: str, topic: str) -> None:
+        """Wake all pops of a group in a topic."""
+        self._polling.wake_topic(f"{topic}@{group}")
+
     def wake_topic(self, topic: str) -> None:
         """Wake all pops of a topic."""
         for name in {name for name, _ in self.names.get(topic, ())}:

@@ -32,7 +32,7 @@ from ledgermq.remoting.shared_limits import SMALL_BYTES
 from .batch_frames import Request, read_batch, read_pull
 from .pulls import Pull
 from .response import send_found
-from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms
+from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, conflict_of_pull, hold_ms
 from .send_back_host import DIALS_STORE_HOST, with_send_back_host
 from .stale_pulls import may_be_marked
 
@@ -52,7 +52,7 @@ def serve_pulls(
     # The account first: `_check` compiles the filter of the request.
     if first is None or (admits is not None and not admits(remote, frames[at])):
         return at
-    checked = _check(broker, first)
+    checked = _check(broker, connection, first)
     if checked is None:
         return at
     end = at + (1 if checked.has_filter else _MAX_PULLS)  # a filter may take long
@@ -61,7 +61,7 @@ def serve_pulls(
     return at + len(pulls)
 
 
-def _check(broker: RequestContext, request: Request) -> CheckedPull | None:
+def _check(broker: RequestContext, connection: Connection, request: Request) -> CheckedPull | None:
     """Return None if the request is no pull, is rejected, or its group is new or by key."""
     header = request.extFields
     if request.code not in _CODES or not find_group(broker.metadata.groups, header.consumer_group):
@@ -69,7 +69,7 @@ def _check(broker: RequestContext, request: Request) -> CheckedPull | None:
     if broker.modes.is_by_key(header.consumer_group):
         return None
     try:
-        return check_pull(broker, header, request.code)
+        return check_pull(broker, connection, header, request.code)
     except PeerError:
         return None
 
@@ -130,6 +130,8 @@ class _Batch(Struct, eq=False, gc=False):
         """Whether none has a filter, order by key, a stale mark or a cut, and this node serves."""
         broker, group, name = self.broker, self.header.consumer_group, self.header.topic
         if self.checked.has_filter or broker.node.service.refuses or broker.modes.is_by_key(group):
+            return False
+        if conflict_of_pull(broker, self.connection, self.header, self.checked.selector):
             return False
         if broker.node.stale_offsets.client_ids(group, name) and any(
             may_be_marked(broker, self.connection, group, name, queue_id)

@@ -14,6 +14,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.keys.rows import key_of
 from ledgermq.broker.delivery.keys.table import KeyTable
+from ledgermq.broker.filter.conflict import Conflict
 from ledgermq.broker.queues.pulls import (
     PullResult,
     PullStatus,
@@ -39,7 +40,15 @@ from ledgermq.remoting.message.record import peek_record
 
 from .long_polling import HeldPull
 from .response import send_response
-from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms, needs_lock
+from .rules import (
+    COMMIT_BIT,
+    SUSPEND_BIT,
+    CheckedPull,
+    check_pull,
+    conflict_of_pull,
+    hold_ms,
+    is_of_member,
+)
 from .send_back_host import DIALS_STORE_HOST, with_send_back_host
 from .stale_pulls import await_begin, marked_holder, return_code
 
@@ -47,8 +56,8 @@ _AT_END = PullStatus.OFFSET_OVERFLOW_ONE
 _MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
 # A pull at a cut is held only briefly until its offset is committed, which the next pull does.
 _AT_CUT_MS = 1000
-# A pull that must wait for a lock or a leader gets an empty response after this time.
-_WITHOUT_LOCK_S = 0.5
+# A pull that must wait for a lock, a leader or a member gets an empty response after this time.
+_WAIT_S = 0.5
 
 # The rest of a pull, to be run as a task; None if it has responded, or waits without a task.
 Rest = Awaitable[None] | None
@@ -84,7 +93,7 @@ def _start(
     command: RemotingCommand,
     header: PullMessageRequest,
 ) -> Rest:
-    checked = check_pull(broker, header, command.code)
+    checked = check_pull(broker, connection, header, command.code)
     # Only now: when a held pull resumes, its offset may be outdated.
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     offset = header.commit_offset
@@ -143,21 +152,21 @@ class Pull:
             # pause first.
             raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "this node stops; pull again")
         group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
-        if needs_lock(broker, connection, header):
+        if broker.modes.is_by_key(group) and is_of_member(broker, connection, header):
             queue = GroupQueue(group, topic, queue_id)
             member = broker.clients.member(group, connection)
             # A held pull may outlast its lock, which is no fault of the member.
             if not broker.modes.admits_pull(queue, member, may_reject=not self._deadline_ms):
                 broker.modes.note_offset(queue, member, self._offset)
-                return self._respond_without_lock(_WITHOUT_LOCK_S)
+                return self._respond_empty(_WAIT_S)
             if (offset := broker.modes.next_offset(queue, member, self._offset)) > self._offset:
                 self._offset = offset
-                return self._respond_without_lock(0)
+                return self._respond_empty(0)
             self._popped = broker.popped.keys.handed_over(queue)
         holder = marked_holder(broker, connection, group, topic, queue_id)
         return self._find() if holder is None else self._run_marked(holder)
 
-    async def _respond_without_lock(self, delay_s: float) -> None:
+    async def _respond_empty(self, delay_s: float) -> None:
         """Unlike an error, an empty response sends the member from a follower to the leader."""
         await asyncio.sleep(delay_s)
         broker, header = self._broker, self._header
@@ -244,6 +253,24 @@ class Pull:
         topic = self._broker.metadata.topics.get(self._header.topic)
         if topic is not None and topic.stored_layout is not UNSET:
             found = self._before_cut(found)
+        if found.next_offset > self._offset and (
+            conflict := conflict_of_pull(
+                self._broker, self._connection, self._header, self._checked.selector
+            )
+        ):
+            return self._read_in_conflict(conflict, found)
+        return self._read_records(found)
+
+    async def _read_in_conflict(self, conflict: Conflict, found: PullResult) -> None:
+        header = self._header
+        queue = GroupQueue(header.consumer_group, header.topic, header.queue_id)
+        await self._broker.filters.check(conflict, queue, self._offset, found)
+        if found.next_offset == self._offset:
+            await self._respond_empty(_WAIT_S)
+        elif rest := self._read_records(found):
+            await rest
+
+    def _read_records(self, found: PullResult) -> Rest:
         if not found.units:
             self._finish_empty(found)
             return None

@@ -6,6 +6,14 @@ from typing import Final, NamedTuple
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.retries import own_copies
+from ledgermq.broker.filter.conflict import (
+    ALL,
+    NOTHING,
+    Conflict,
+    Selector,
+    conflict_of_retries,
+    selector_of,
+)
 from ledgermq.broker.filter.sql import Filter, filter_of
 from ledgermq.broker.queues.tags_codes import tag_codes
 from ledgermq.broker.requests.context import RequestContext
@@ -35,6 +43,7 @@ class CheckedPull(NamedTuple):
     group: SubscriptionGroupConfig
     codes: Codes
     sql: Filter | None
+    selector: Selector
 
     @property
     def has_filter(self) -> bool:
@@ -42,7 +51,9 @@ class CheckedPull(NamedTuple):
         return self.codes is not None or self.sql is not None
 
 
-def check_pull(broker: RequestContext, header: PullMessageRequest, code: int) -> CheckedPull:
+def check_pull(
+    broker: RequestContext, connection: Connection, header: PullMessageRequest, code: int
+) -> CheckedPull:
     """Check a pull with request code `code`, in upstream's order.
 
     Source: PullMessageProcessor of RocketMQ.
@@ -85,25 +96,51 @@ def check_pull(broker: RequestContext, header: PullMessageRequest, code: int) ->
             ResponseCode.NO_PERMISSION,
             f"the consumer group[{header.consumer_group}] is forbidden for topic[{header.topic}]",
         )
-    codes, sql = _filter(broker, header, may_broadcast=group.consume_broadcast_enable)
+    codes, sql, selector = _filter(
+        broker, connection, header, may_broadcast=group.consume_broadcast_enable
+    )
     if header.topic == topics.retry_topic(header.consumer_group):
         sql = own_copies(header.topic, header.consumer_group, broker.metadata.groups, sql)
-    return CheckedPull(topic, group, codes, sql)
+    return CheckedPull(topic, group, codes, sql, selector)
 
 
-def needs_lock(broker: RequestContext, connection: Connection, header: PullMessageRequest) -> bool:
-    """Whether a member of a group by key sends a pull, and not a tool.
+def conflict_of_pull(
+    broker: RequestContext, connection: Connection, header: PullMessageRequest, applied: Selector
+) -> Conflict | None:
+    """Return the conflict of a pull with the filters of the other members."""
+    group, topic, filters = header.consumer_group, header.topic, broker.filters
+    waits = filters.waits(group)
+    if not (waits or filters.may_differ(group, topic)):
+        return None
+    member = broker.clients.member(group, connection)
+    if (member and member.broadcasts) or not is_of_member(broker, connection, header):
+        return None
+    own = dict(member.selectors()) if member else {}
+    if topics.is_retry(topic):
+        found = {t: c for t in own if waits and (c := filters.conflict(group, t, own[t]))}
+        return conflict_of_retries(found)
+    if header.sys_flag & _SUBSCRIPTION_BIT:
+        return filters.conflict(group, topic, applied)
+    # The client drops other tags than its own, which only its heartbeat names.
+    unknown = NOTHING if waits and filters.may_differ(group, topic) else ALL
+    tags = own.get(topic, unknown)
+    return filters.conflict(group, topic, applied, tags if isinstance(tags, frozenset) else ALL)
+
+
+def is_of_member(
+    broker: RequestContext, connection: Connection, header: PullMessageRequest
+) -> bool:
+    """Whether a member of its consumer group sends a pull, and not a tool.
 
     A tool names its filter and commits nothing. Java's tools join the group, but never wait.
     """
     group, flags = header.consumer_group, header.sys_flag
-    if not broker.modes.is_by_key(group):
-        return False
     if flags & COMMIT_BIT or not flags & _SUBSCRIPTION_BIT:
         return True
     known = broker.clients.consumer_group(group)
     if known is None or connection not in known.members:
-        return bool(flags & SUSPEND_BIT) and broker.clients.has_pullers(group, header.topic)
+        may_be_new = broker.clients.has_pullers(group, header.topic) or broker.filters.waits(group)
+        return bool(flags & SUSPEND_BIT) and may_be_new
     member = known.members[connection]
     # After a failed pull, ledgermq's members clear the flag but keep the time.
     waits = flags & SUSPEND_BIT or (
@@ -120,9 +157,13 @@ def hold_ms(config: BrokerConfig, header: PullMessageRequest) -> int:
 
 
 def _filter(
-    broker: RequestContext, header: PullMessageRequest, *, may_broadcast: bool
-) -> tuple[Codes, Filter | None]:
-    """The tags codes that the consumer wants, None for all, and its SQL92 filter.
+    broker: RequestContext,
+    connection: Connection,
+    header: PullMessageRequest,
+    *,
+    may_broadcast: bool,
+) -> tuple[Codes, Filter | None, Selector]:
+    """The tags codes that the consumer wants, None for all, its SQL92 filter, and both in one.
 
     They come from the subscription in the pull or, without one, from that of the heartbeat. The
     pull's expression type does not count then: the Go client sends TAG for a SQL92 subscription.
@@ -131,7 +172,11 @@ def _filter(
     if header.sys_flag & _SUBSCRIPTION_BIT:
         expression = header.subscription or ""
         sql = filter_of(expression, header.expression_type, sql_enabled=sql_enabled)
-        return None if sql else tag_codes(expression), sql
+        return (
+            None if sql else tag_codes(expression),
+            sql,
+            selector_of(expression, header.expression_type),
+        )
     model = broker.clients.message_model(header.consumer_group)
     if model is None:
         raise PeerError(
@@ -143,7 +188,11 @@ def _filter(
             ResponseCode.NO_PERMISSION,
             f"the consumer group[{header.consumer_group}] can not consume by broadcast way",
         )
-    found = broker.clients.subscription(header.consumer_group, header.topic)
+    group, topic = header.consumer_group, header.topic
+    member = broker.clients.member(group, connection) if broker.filters.waits(group) else None
+    found = (member and member.subscriptions.get(topic)) or broker.clients.subscription(
+        group, topic
+    )
     if found is None:
         raise PeerError(
             ResponseCode.SUBSCRIPTION_NOT_EXIST,
@@ -154,16 +203,17 @@ def _filter(
         # get nothing for 30 s. It checks the tags of all messages itself.
         members = broker.clients.pulling_members(header.consumer_group)
         if header.expression_type == "TAG" and {one.language for one in members} == {"JAVA"}:
-            return None, None
+            return None, None, ALL
         raise PeerError(
             ResponseCode.SUBSCRIPTION_NOT_LATEST, "the consumer's subscription not latest"
         )
     if found.class_filter_mode:
-        return None, None
+        return None, None, ALL
     try:
         sql = filter_of(found.sub_string, found.expression_type, sql_enabled=sql_enabled)
     except PeerError as e:
         if e.code == ResponseCode.SUBSCRIPTION_PARSE_FAILED:
             raise PeerError(ResponseCode.FILTER_DATA_NOT_EXIST, e.remark) from e
         raise
-    return None if sql else tag_codes(found.sub_string), sql
+    selector = selector_of(found.sub_string, found.expression_type)
+    return None if sql else tag_codes(found.sub_string), sql, selector

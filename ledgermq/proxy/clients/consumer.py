@@ -169,7 +169,7 @@ class Consumer(Client):
             )
         if end is End.SHUTDOWN and self._names:
             await self._names.leave()
-        await self.shared.roster.unregister(self)
+        await self.shared.roster.unregister(self, may_continue=end is not End.SHUTDOWN)
 
 
 def _report_lost(reference: "weakref.ref[Consumer]", name: str) -> None:

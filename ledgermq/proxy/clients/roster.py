@@ -113,14 +113,16 @@ class Roster:
         self._has_new_routes = True
         self._changed.set()
 
-    async def unregister(self, consumer: Member) -> None:
+    async def unregister(self, consumer: Member, *, may_continue: bool = False) -> None:
         """Remove a consumer at the brokers that can be reached."""
         entry = self._entries.pop(consumer, None)
         if entry is None:
             return
         await cancel_all(entry.task)
         seat, routes = entry.seat, self._upstream.instance.routes
-        header = UnregisterClientRequest(client_id=consumer.id, consumer_group=consumer.group)
+        header = UnregisterClientRequest(
+            client_id=consumer.id, consumer_group=consumer.group, may_continue=may_continue or None
+        )
         requests = (
             connection.request(
                 request(RequestCode.UNREGISTER_CLIENT, header.to_ext()), _UNREGISTER_MS

@@ -32,6 +32,8 @@ class Kind(StrEnum):
     MISSING_RIGHTS = "missing_rights"
     REJECTED_PULLS = "rejected_pulls"
     FULL_DISK = "full_disk"
+    SKIPPED_MESSAGES = "skipped_messages"
+    FILTER_WAIT = "filter_wait"
     DIFFERENT_SUBSCRIPTIONS = "different_subscriptions"
     UNREADABLE_QUEUE = "unreadable_queue"
     FAILING_HANDLER = "failing_handler"
@@ -68,6 +70,7 @@ class Cause(Body):
         left_ms: the time until retention may remove that message.
         detail: further evidence, in English.
         stuck_keys: of a group that is ordered by key, the oldest first.
+        since_ms: the store time of the first skipped message.
     """
 
     kind: str = ""
@@ -84,6 +87,7 @@ class Cause(Body):
     left_ms: int = 0
     detail: str = ""
     stuck_keys: list[str] = []
+    since_ms: int = 0
 
 
 class GroupReport(Body):

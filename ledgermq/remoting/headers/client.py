@@ -34,11 +34,12 @@ class NotifyRoleRequest(Header):
 
 
 class UnregisterClientRequest(Header):
-    """Code 35."""
+    """Code 35. ledgermq's `may_continue`: a gRPC consumer may go on at another mqproxy."""
 
     client_id: str | None = msgspec.field(name="clientID", default=None)
     producer_group: str | None = None
     consumer_group: str | None = None
+    may_continue: bool | None = None
 
 
 class ConsumerListRequest(Header):

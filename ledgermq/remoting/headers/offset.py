@@ -4,12 +4,13 @@ from .base import Header, Int32, Int64
 
 
 class QueryConsumerOffsetRequest(Header):
-    """Code 14."""
+    """Code 14. With ledgermq's `or_latest`, a group without an offset gets that of "latest"."""
 
     consumer_group: str
     topic: str
     queue_id: Int32
     set_zero_if_not_found: bool | None = None
+    or_latest: bool | None = None
 
 
 class UpdateConsumerOffsetRequest(Header):

@@ -1,0 +1,84 @@
+"""Finds the messages that one member of a consumer group skips, and another one wants. No I/O."""
+
+from collections.abc import Callable, Collection, Mapping
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from ledgermq.base.errors import PeerError
+from ledgermq.remoting.message import PropertyName, java_hash
+
+from .sql import Filter, compile_filter
+
+# A member's filter in a comparable form: its tags, the text of its SQL92 filter, or `ALL`.
+Selector = frozenset[str] | str
+ALL: Final[Selector] = ""
+NOTHING: Final[Selector] = frozenset()
+
+
+@lru_cache(maxsize=4096)
+def selector_of(expression: str | None, kind: str | None) -> Selector:
+    """Return the selector for a subscription's text and expression type."""
+    text = (expression or "").strip()
+    if (kind or "TAG").upper() != "TAG":
+        return text
+    tags = frozenset(filter(None, map(str.strip, text.split("||"))))
+    return tags if tags and "*" not in tags else ALL
+
+
+def _compiled(selector: Selector) -> Filter:
+    if isinstance(selector, frozenset):
+        return Filter(lambda properties: properties.get(PropertyName.TAGS) in selector, 1)
+    try:
+        return compile_filter(selector) if selector else Filter(lambda _: True, 0)
+    except PeerError:  # such a member gets no message
+        return _compiled(NOTHING)
+
+
+class Conflict(NamedTuple):
+    """What a reader would skip although another member wants it: the *foreign* messages.
+
+    Attributes:
+        is_foreign: takes the properties of a message.
+        comparisons: the cost of that; see `Filter`.
+        codes: the tags codes that they can have; None: any.
+    """
+
+    is_foreign: Callable[[Mapping[str, str]], bool]
+    comparisons: int
+    codes: Collection[int] | None = None
+
+
+@lru_cache(maxsize=256)
+def conflict_of(own: frozenset[Selector], every: frozenset[Selector]) -> Conflict | None:
+    """Compare a reader that gets what passes all `own` selectors with those of `every` member."""
+    others = [other for other in every if not all(_includes(one, other) for one in own)]
+    if not others:
+        return None
+    mine, theirs = list(map(_compiled, own)), list(map(_compiled, others))
+
+    def is_foreign(properties: Mapping[str, str]) -> bool:
+        is_own = all(one.matches(properties) for one in mine)
+        return not is_own and any(one.matches(properties) for one in theirs)
+
+    codes = None
+    if all(isinstance(other, frozenset) for other in others):
+        tags = {tag for other in others for tag in other}
+        codes = {java_hash(t) for t in tags if not all(_includes(s, frozenset([t])) for s in own)}
+    return Conflict(is_foreign, sum(one.comparisons for one in mine + theirs), codes)
+
+
+def _includes(wide: Selector, narrow: Selector) -> bool:
+    if isinstance(wide, frozenset) and isinstance(narrow, frozenset):
+        return wide >= narrow
+    return wide in (ALL, narrow)
+
+
+def conflict_of_retries(by_topic: Mapping[str, Conflict]) -> Conflict | None:
+    """Return the conflict in a retry topic, which has the messages of all these topics."""
+
+    def is_foreign(properties: Mapping[str, str]) -> bool:
+        conflict = by_topic.get(properties.get(PropertyName.RETRY_TOPIC, ""))
+        return conflict is not None and conflict.is_foreign(properties)
+
+    costs = [conflict.comparisons for conflict in by_topic.values()]
+    return Conflict(is_foreign, max(costs)) if costs else None

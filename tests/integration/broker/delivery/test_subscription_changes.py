@@ -1,0 +1,269 @@
+"""A rolling deploy changes the topics or the filter of a consumer group."""
+
+import asyncio
+import re
+from contextlib import AsyncExitStack, suppress
+
+import pytest
+
+from ledgermq import Admin, Consumer, Producer, PullConsumer, Retry, SimpleConsumer
+from ledgermq.broker.delivery import filter_conflicts
+from ledgermq.broker.requests.pull import pulls
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.message import decode_records
+from tests.support import until
+from tests.support.brokers import HOST, Brokers
+from tests.support.requests import group_request, pull_request
+
+from .test_popped import pop_request
+
+WAIT = "+filter.conflict=wait"
+KINDS = {
+    "pulls": (Consumer, {}, ""),
+    "pops": (SimpleConsumer, {}, ""),
+    "by key": (SimpleConsumer, {"ordered": True}, ",+order.by=key"),
+}
+thorough = pytest.mark.thorough
+
+
+class Deploy(AsyncExitStack):
+    """The consumer group G, and the topic T with two queues."""
+
+    async def open(self, folder, nodes=1):
+        config = {"enable_property_filter": True, "access_message_in_memory_max_percent": 0}
+        enter = self.enter_async_context
+        self.brokers = await enter(
+            Brokers(folder, nodes=nodes, name_servers=1, consumer_stuck_ms=900, **config)
+        )
+        self.where = f"{HOST}:{self.brokers.name_servers[0].port}"
+        self.admin = await enter(Admin(self.where))
+        await self.brokers.create_topic("T", queues=2)
+        await until(lambda: self.brokers.name_servers[0].server.table.route("T"))
+        self.producer = await enter(Producer("shop", self.where, timeout=20))
+        self.got = []
+
+    async def ask(self, command):
+        return await self.brokers.ask(await self.brokers.leader(), command)
+
+    async def set_group(self, attributes):
+        assert not (await self.ask(group_request("G", attributes.strip(",")))).code
+
+    async def join(self, kind, tags, *, sql=False, fails=False):
+        """Start a member; a failing one fails the first delivery of each message."""
+
+        def handle(message):
+            if fails and not message.reconsume_times:
+                raise Retry(delay=0.1)
+            self.got.append(message.body.decode() if message.tag in tags.split() else "unwanted")
+
+        make, options, _ = KINDS[kind]
+        text = " OR ".join(f"TAGS = '{tag}'" for tag in tags.split()) if sql else None
+        topics = "T" if sql else {"T": tags.replace(" ", "||")}
+        member = await make("G", topics, self.where, sql=text, **options).start()
+        self.callback(asyncio.create_task(member.run(handle)).cancel)
+        self.push_async_callback(member.close)
+        return member
+
+    async def send(self, tags):
+        """Send each tag to each queue; return the bodies."""
+        sent = []
+        for queue in await self.producer.queues("T"):
+            for n, tag in enumerate(tags.split()):
+                sent.append(f"{queue.queue_id}.{n}.{tag}")
+                await self.producer.send("T", sent[-1], tag=tag, queue=queue)
+        return sent
+
+    async def finding(self, kind):
+        async def find():
+            with suppress(AdminError):  # an election
+                return {f.kind: f for f in (await self.admin.health("G")).findings}.get(kind)
+
+        return await until(find, what=kind)
+
+
+@pytest.fixture
+async def deploy(tmp_path, request, monkeypatch):
+    monkeypatch.setattr(pulls, "_WAIT_S", 0.05)
+    async with Deploy() as made:
+        await made.open(tmp_path, getattr(request, "param", 1))
+        yield made
+
+
+def heartbeat(tags="*", **fields):
+    """That of a classic push consumer."""
+    wanted = [SubscriptionData(topic="T", sub_string=tags)]
+    data = ConsumerData(group_name="G", subscription_data_set=wanted, **fields)
+    body = HeartbeatData(client_id="classic", consumer_data_set=[data]).encode()
+    return request(RequestCode.HEART_BEAT, body=body)
+
+
+def bodies(reply):
+    return [message.body.decode() for message in decode_records(reply.body)]
+
+
+# --- filters --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("sql", [False, pytest.param(True, marks=thorough)], ids=["tags", "SQL92"])
+@pytest.mark.parametrize("kind", KINDS)
+async def test_an_added_tag_waits_for_the_new_member(deploy, kind, sql):
+    await deploy.set_group(WAIT + KINDS[kind][2])
+    old = await deploy.join(kind, "Aa", sql=sql)
+    await deploy.join(kind, "Aa BB", sql=sql)  # these tags have the same hash
+    sent = [body for body in await deploy.send("Aa other BB Aa BB") if "other" not in body]
+    await until(lambda: len(deploy.got) >= (2 if kind == "pulls" else len(sent)))
+    await old.close()
+    await until(lambda: sorted(deploy.got) == sent)
+    assert kind != "by key" or sorted(deploy.got, key=lambda body: body[0]) == sent
+
+
+@thorough
+@pytest.mark.parametrize("kind", KINDS)
+async def test_retries_wait_for_a_member_that_wants_them(deploy, kind):
+    await deploy.set_group(WAIT + KINDS[kind][2])
+    old = await deploy.join(kind, "a")
+    await deploy.join(kind, "a b", fails=True)
+    sent = await deploy.send("b b b")
+    await (deploy.finding("filter_wait") if kind == "pulls" else until(lambda: deploy.got[5:]))
+    await old.close()
+    await until(lambda: sorted(deploy.got) == sent)
+
+
+@thorough
+@pytest.mark.parametrize("kind", KINDS)
+async def test_doctor_names_a_wait_which_ends_with_the_other_member(deploy, kind):
+    await deploy.set_group(WAIT + KINDS[kind][2])
+    async with SimpleConsumer("G", {"T": "b"}, deploy.where, **KINDS[kind][1]):
+        await deploy.join(kind, "a")
+        await deploy.send("b a")
+        assert "filter.conflict=wait" in (await deploy.finding("filter_wait")).cause
+        assert not deploy.got
+    await until(lambda: sorted(deploy.got) == ["0.1.a", "1.1.a"], 10)
+
+
+@thorough
+@pytest.mark.parametrize("deploy", [3], indirect=True)
+@pytest.mark.parametrize("kind", KINDS)
+async def test_by_default_a_skip_is_reported_with_its_replay(deploy, kind, monkeypatch):
+    old = await deploy.join(kind, "a")
+    async with SimpleConsumer("G", {"T": "a||b"}, deploy.where, **KINDS[kind][1]):
+        await deploy.send("other a")
+        await until(lambda: len(deploy.got) == 2)
+        assert not (await deploy.brokers.leader()).requests.filters.skipped_since_ms("G", "T")
+        sent = await deploy.send("b a")
+        await until(lambda: len(deploy.got) == 4)
+    await old.close()
+    await deploy.finding("skipped_messages")
+    await deploy.brokers.crash((await deploy.brokers.leader()).config.dleger_self_id)
+    repair = (await deploy.finding("skipped_messages")).repair
+    assert WAIT in repair
+    await deploy.admin.reset("G", "T", int(re.search(r"-g G -t T -s (\d+)$", repair)[1]))
+    deploy.got.clear()
+    await deploy.join(kind, "a b")
+    await until(lambda: sorted(deploy.got) == sent)
+    monkeypatch.setattr(filter_conflicts, "_SKIP_REPORTED_MS", 0)
+    assert not (await deploy.brokers.leader()).requests.filters.skipped_since_ms("G", "T")
+
+
+@thorough
+@pytest.mark.parametrize("deploy", [3], indirect=True)
+@pytest.mark.parametrize("event", ["failover", "mqproxy stops"])
+async def test_a_member_that_the_leader_cannot_see_counts_for_a_while(deploy, monkeypatch, event):
+    await deploy.set_group(WAIT)
+    await deploy.ask(heartbeat("a||b", consume_type="CONSUME_POP"))
+    await deploy.join("pops", "a")
+    await deploy.send("a")
+    await until(lambda: len(deploy.got) == 2)
+    if event == "failover":
+        await deploy.brokers.crash((await deploy.brokers.leader()).config.dleger_self_id)
+    else:
+        ext = {"consumerGroup": "G", "mayContinue": "true"}
+        await deploy.ask(request(RequestCode.UNREGISTER_CLIENT, ext))
+    await deploy.send("b a")
+    await deploy.finding("filter_wait")
+    assert len(deploy.got) == 2
+    monkeypatch.setattr(filter_conflicts, "_ABSENT_MS", 0)
+    await until(lambda: len(deploy.got) == 4)
+
+
+@pytest.mark.parametrize(
+    ("model", "flag", "read"), [("CLUSTERING", 2, 1), ("BROADCASTING", 2, 2), (None, 4, 2)]
+)
+async def test_classic_members_wait_unlike_broadcasters_and_tools(deploy, model, flag, read):
+    await deploy.set_group(WAIT)
+    await deploy.send("a b a")
+    async with SimpleConsumer("G", {"T": "b"}, deploy.where):
+        if model:
+            await deploy.ask(heartbeat("a", message_model=model))
+        pull = pull_request("T", 0)
+        pull.ext.update(consumerGroup="G", sysFlag=str(flag), subscription="a", subVersion="0")
+        assert bodies(await deploy.ask(pull)) == ["0.0.a", "0.2.a"][:read]
+
+
+# --- latest ---------------------------------------------------------------------------------------
+
+
+async def subscribe_and_leave(deploy, **fields):
+    """Let a member subscribe that reads no queue; return what is sent afterwards."""
+    await deploy.send("early")
+    leader = await deploy.brokers.leader()
+    sent_ms = leader.engine.wall_ms()
+    await until(lambda: leader.engine.wall_ms() > sent_ms)
+    await deploy.ask(heartbeat(**fields))
+    await deploy.ask(request(RequestCode.UNREGISTER_CLIENT, {"consumerGroup": "G"}))
+    return await deploy.send("a a a")
+
+
+@pytest.mark.parametrize("deploy", [1, pytest.param(3, marks=thorough)], indirect=True)
+@pytest.mark.parametrize("kind", KINDS)
+async def test_latest_is_when_the_first_member_subscribed(deploy, kind):
+    sent = await subscribe_and_leave(deploy)
+    if len(deploy.brokers.apps) > 1:
+        await deploy.set_group(KINDS[kind][2])  # the first use of a feature needs all nodes
+        await deploy.brokers.crash((await deploy.brokers.leader()).config.dleger_self_id)
+    await deploy.join(kind, "early a")
+    await until(lambda: sorted(deploy.got) == sent)
+
+
+async def test_only_classic_and_grpc_members_that_ask_for_latest_start_there(deploy):
+    async def offset_after(beat):
+        await deploy.ask(beat)
+        ext = {"consumerGroup": "G", "topic": "T", "queueId": "0"}
+        query = request(RequestCode.QUERY_CONSUMER_OFFSET, ext)
+        query.language = "JAVA"
+        reply = await deploy.ask(query)
+        return reply.code or int(reply.ext["offset"])
+
+    sent, none = await subscribe_and_leave(deploy), ResponseCode.QUERY_NOT_FOUND
+    assert await offset_after(heartbeat()) == 1
+    assert await offset_after(heartbeat(consume_from_where="CONSUME_FROM_FIRST_OFFSET")) == none
+    assert await offset_after(heartbeat(consume_type="CONSUME_ACTIVELY")) == none
+    await deploy.ask(heartbeat(consume_type="CONSUME_POP"))
+    assert sorted(bodies(await deploy.ask(pop_request(consumerGroup="G", initMode=1)))) == sent
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"message_model": "BROADCASTING"},
+        {"consume_type": "CONSUME_ACTIVELY", "lmq_has_polled": False},
+    ],
+)
+async def test_broadcasters_and_idle_pullers_set_no_moment(deploy, fields):
+    await subscribe_and_leave(deploy, **fields)
+    await deploy.join("pops", "a late")
+    sent = await deploy.send("late")
+    await until(lambda: sorted(deploy.got) == sent)
+
+
+@pytest.mark.parametrize(("start", "tags"), [("latest", {"a"}), ("earliest", {"early", "a"})])
+async def test_a_pull_consumer_that_was_only_opened_skips_nothing(deploy, start, tags):
+    await deploy.send("early")
+    async with PullConsumer("G", "T", deploy.where):
+        pass
+    await deploy.send("a")
+    async with PullConsumer("G", "T", deploy.where, start=start) as consumer:
+        assert {message.tag for message in await consumer.poll(timeout=10)} == tags
