@@ -15,6 +15,7 @@ from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.failure import FOLLOW_LEADER_CODES
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.subscription import Subscription
+from ledgermq.remoting.bodies.consumer import Finished
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.message import MessageExt
@@ -112,6 +113,7 @@ class Assignment:
         deliver: called with the messages of each pull as its arguments.
         to_commit: returns the offset to commit with the next pull, or None.
         may_pull: returns when the member may read the queue's offset and messages.
+        note: that of the previous holder, which may be empty; None without an order.
 
     Attributes:
         process_queue: None until the first offset is known.
@@ -131,6 +133,7 @@ class Assignment:
         deliver: Callable[..., None],
         to_commit: Callable[["Assignment"], int | None],
         may_pull: Callable[[MessageQueue], Awaitable[None]],
+        note: Finished | None = None,
     ) -> None:
         self.queue = queue
         self.process_queue: ProcessQueue | None = None
@@ -144,6 +147,7 @@ class Assignment:
         self._deliver = deliver
         self._to_commit = to_commit
         self._may_pull = may_pull
+        self._note = note
         self._pause_s = _FIRST_RETRY_PAUSE_S
         # The key of the last rejection that was logged; the queues of a topic share it.
         self._rejection: tuple[str, str, int] | None = None
@@ -178,6 +182,7 @@ class Assignment:
     def reset(self, offset: int) -> None:
         """Continue at another offset; messages pulled before are not delivered or committed."""
         self.pause()
+        self._note = self._note and Finished()
         self._restart_at(offset)
         self._task = self._spawn(self._connect_and_pull())
 
@@ -221,7 +226,10 @@ class Assignment:
     def _restart_at(self, offset: int) -> None:
         if self.process_queue is not None:
             self.process_queue.dropped = True
-        self.process_queue = ProcessQueue(self.queue, offset)
+        finished = None
+        if note := self._note:
+            finished, self._note = note.messages if note.offset == offset else {}, Finished()
+        self.process_queue = ProcessQueue(self.queue, offset, finished)
         self._continued_ms = 0
 
     def _pull(self, target: PullTarget | None = None) -> None:

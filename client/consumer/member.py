@@ -255,6 +255,8 @@ class Member(Inbox[Received]):
             if self._options.auto_commit:
                 await asyncio.gather(*(self._commit_at_close(a) for a in mine))
             if self._locks is not None:
+                for assignment in mine:
+                    self._locks.leave_note(assignment.process_queue)
                 await self._locks.unlock_all()
         finally:
             for assignment in mine:
@@ -414,6 +416,7 @@ class Member(Inbox[Received]):
                 self.ready.add,
                 self._offset_for_pull,
                 self._may_pull,
+                self._locks.take_note(queue) if self._locks else None,
             )
         if held != mine:
             log.info("group %s: %s: now %d queues", self.group, topic, len(mine))
@@ -441,6 +444,7 @@ class Member(Inbox[Received]):
                 await self._give_back_overtaken(assignment)
             assignment.revoke()
             await self._commit_released(assignment)
+            locks.leave_note(queue)
             await locks.unlock([assignment.queue])
         finally:
             del self._leaving[assignment.queue]
@@ -592,6 +596,8 @@ class Member(Inbox[Received]):
                 assignment.reset(offset)
                 if self.is_idle and self._is_listed_idle:  # such a broker has stored the offset
                     assignment.process_queue = None
+            elif self._locks is not None:
+                self._locks.missed_reset(queue)
 
     # --- for brokers and operators --------------------------------------------------------------
 

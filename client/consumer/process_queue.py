@@ -22,11 +22,15 @@ class ProcessQueue:
         sending: the number of messages that are being sent back.
         last: offset and store time of the last message that was added.
         committed: the offset of the last acknowledged commit, to commit each offset once.
+        finished: `Finished.messages` of this member and earlier holders; None without an order.
 
     Invariant: every stored offset is < `next_pull`, and `committable` never decreases.
     """
 
-    def __init__(self, queue: MessageQueue, start: int) -> None:
+    def __init__(
+        self, queue: MessageQueue, start: int, finished: dict[int, int] | None = None
+    ) -> None:
+        self.finished = finished
         self.queue = queue
         self.next_pull = start
         self.cached_bytes = 0
@@ -86,7 +90,18 @@ class ProcessQueue:
         if new:
             self.last = new[-1].queue_offset, new[-1].store_timestamp_ms
         self.next_pull = max(self.next_pull, next_pull)
-        return new
+        return self._without_finished(new, self.finished) if self.finished else new
+
+    def _without_finished(
+        self, new: list[MessageExt], finished: dict[int, int]
+    ) -> list[MessageExt]:
+        for message in new:
+            if finished.get(message.queue_offset) == _identity(message):
+                self.acknowledge(message.queue_offset)
+        if len(finished) > 2 * self.done_ahead:
+            first = self.committable
+            self.finished = {at: identity for at, identity in finished.items() if at >= first}
+        return [message for message in new if message.queue_offset in self._unacked]
 
     def acknowledge(self, offset: int) -> bool:
         """Remove one message; return False if it is not stored."""
@@ -94,6 +109,8 @@ class ProcessQueue:
         if entry is None:
             return False
         self.cached_bytes -= len(entry[1].body)
+        if self.finished is not None:
+            self.finished[offset] = _identity(entry[1])
         if offset > self._last_acked:  # noqa: PLR1730 (faster than max)
             self._last_acked = offset
         return True
@@ -101,3 +118,7 @@ class ProcessQueue:
     def is_full(self, max_messages: int, max_bytes: int) -> bool:
         """Return True if pulling should pause."""
         return len(self._unacked) >= max_messages or self.cached_bytes >= max_bytes
+
+
+def _identity(message: MessageExt) -> int:
+    return message.store_timestamp_ms + message.physical_offset

@@ -17,14 +17,18 @@ from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
-from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
+from ledgermq.remoting.bodies.consumer import Finished, LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 
+from .process_queue import ProcessQueue
+
 log = get_logger(__name__)
 
 _TIMEOUT_MS = 1000
+# The notes of one unlock name at most so many messages.
+_MAX_NOTED = 100_000
 
 
 class QueueLocks:
@@ -50,6 +54,11 @@ class QueueLocks:
         # waits for a lock.
         self._owners: dict[str, dict[MessageQueue, str]] = {}
         self._waiting: dict[str, dict[MessageQueue, float]] = {}
+        # The notes that have come with a lock, and the queues whose notes go with the unlock.
+        self._notes: dict[MessageQueue, Finished] = {}
+        self._left: dict[MessageQueue, ProcessQueue] = {}
+        # Queues that were reset while this member was locking them or handing them over.
+        self._reset: set[MessageQueue] = set()
 
     async def take(
         self,
@@ -103,6 +112,36 @@ class QueueLocks:
         """Release every lock that this member may have."""
         await self.unlock(self.held | self._unanswered)
 
+    def take_note(self, queue: MessageQueue) -> Finished | None:
+        """Return what earlier holders have finished in a new queue; None without an order."""
+        note = self._notes.pop(queue, Finished())
+        if queue in self._reset:
+            self._reset.remove(queue)
+            note = Finished()
+        return note if self._patience_s is None else None
+
+    def leave_note(self, queue: ProcessQueue | None) -> None:
+        """Let the unlock tell the next holder what is finished beyond the committed offset."""
+        if queue is not None and queue.finished and queue.queue in self.held:
+            self._left[queue.queue] = queue
+
+    def missed_reset(self, queue: MessageQueue) -> None:
+        """Distrust the notes of a queue that is reset while this member does not read it."""
+        if queue in self.held or queue in self._unanswered:
+            self._reset.add(queue)
+
+    def _last_notes(self, queues: list[MessageQueue]) -> list[Finished]:
+        notes, room = [], _MAX_NOTED
+        for queue, key in zip(queues, _keys(queues), strict=True):
+            left = self._left.pop(queue, None)
+            if left is not None and left.finished and queue not in self._reset:
+                first = left.committable
+                if rows := sorted(row for row in left.finished.items() if row[0] >= first)[:room]:
+                    notes.append(Finished(queue=key, offset=first, messages=dict(rows)))
+                    room -= len(rows)
+            self.take_note(queue)
+        return notes
+
     async def _change(self, code: RequestCode, queues: set[MessageQueue]) -> None:
         self._unanswered |= queues
         parts = _by_broker(queues)
@@ -116,6 +155,7 @@ class QueueLocks:
 
     async def _ask(self, code: RequestCode, queues: list[MessageQueue]) -> set[MessageQueue] | None:
         """Return the queues that the broker has locked; None if it has not answered."""
+        notes = self._last_notes(queues) if code == RequestCode.UNLOCK_BATCH_MQ else None
         route = self._instance.routes.cached(queues[0].topic)
         address = route.master(queues[0].broker_name) if route else None
         if address is None:
@@ -125,19 +165,26 @@ class QueueLocks:
             client_id=self._instance.client_id,
             mq_set=_keys(queues),
             unordered=None if self._patience_s is None else True,
+            lmq_finished=notes or None,
         )
         if code == RequestCode.LOCK_BATCH_MQ and not body.unordered:
             body.lmq_new = _keys(q for q in queues if q not in self.held) or None
         command = request(code, body=body.encode())
         try:
             reply = await self._instance.call("lock of queues", address, command, _TIMEOUT_MS)
-            locked = LockOkBody.decode(reply.body).lock_ok_mq_set
+            answer = LockOkBody.decode(reply.body)
         except LedgerMQError as e:
             log.debug("group %s: %s", self._group, e)
             # Without an order, a broker that has no locks is no reason to wait.
             is_free = isinstance(e, BrokerRefused) and self._patience_s is not None
             return set(queues) if is_free else None
-        return {MessageQueue(k.topic, k.broker_name, k.queue_id) for k in locked}
+        found = {note.queue: note for note in answer.lmq_finished or ()}
+        self._notes |= {_queue(key): found.get(key, Finished()) for key in body.lmq_new or ()}
+        return set(map(_queue, answer.lock_ok_mq_set))
+
+
+def _queue(key: QueueKey) -> MessageQueue:
+    return MessageQueue(key.topic, key.broker_name, key.queue_id)
 
 
 def _keys(queues: Iterable[MessageQueue]) -> list[QueueKey]:

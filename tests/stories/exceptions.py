@@ -11,10 +11,8 @@ class Manual(Enum):
     KEYS_WAIT = "scale.md", "While a whole broker group is down, sends of its keys time out"
     OUTAGE = "python.md", "During an outage, `send` retries until its `timeout`"
     KILL_REPEATS = "guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
-    ORDERED_DEPLOY = (
-        "python.md",
-        "a `Consumer` with a backlog repeats finished messages at a deploy",
-    )
+    ORDERED_TO_POPS = "clients.md", "hands pops only the offset of its slowest key"
+    LOST_NOTE = "reference/recovery.md", "repeated if the leader changes during the hand-over"
     POLLED_QUEUE_MOVES = "python.md", "A queue that moves to or from it repeats its uncommitted"
     NO_RETRIES = "clients.md", "read no retries; these stay in the lag"
     RESIZE = "scale.md", "**new messages can overtake the backlog of their key**"

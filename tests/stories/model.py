@@ -161,7 +161,9 @@ class Model:
             return Manual.POLLED_QUEUE_MOVES
         is_ordered = self.story.groups[group].order != "none"
         if is_ordered and len(members) > 1 and {*pulling} - {"PullConsumer"}:
-            return Manual.ORDERED_DEPLOY
+            if any(member.kind not in PULLING for member in members):
+                return Manual.ORDERED_TO_POPS
+            return Manual.LOST_NOTE if self._took("restart") else None
         return None
 
     def _may_overtake(self, group: str, first: Sent, second: Sent) -> Manual | None:

@@ -44,5 +44,6 @@ def store_offsets(
             break
         if has_moved and node.may_commit(group, name, queue_id, offset):
             node.commit_offset(group, name, queue_id, offset)
+            broker.finished.committed((group, name, queue_id), offset)
         at += 1
     return at

@@ -97,8 +97,10 @@ def update_offset(
     topics.refuse_internal(header.topic)
     topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
     if not _is_from_consumer(broker, header, command):
+        broker.finished.reset([_key(header)])
         return _set(broker, header, command)
     key, offset = _key(header), header.commit_offset
+    broker.finished.committed(key, offset)
     if header.created_index is not None:
         # A follower may have served the pull before it applied a deletion.
         if header.created_index == broker.metadata.creation_index(header.topic):

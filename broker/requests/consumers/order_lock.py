@@ -24,8 +24,8 @@ def lock(broker: RequestContext, connection: Connection, command: RemotingComman
     body = _body(command)
     if new := _unrecorded(broker, body):
         return _record_and_lock(broker, connection, body, new)
-    held = _lock(broker, body)
-    return connection.answer(lambda: LockOkBody(lock_ok_mq_set=held))
+    held = _with_notes(broker, body, _lock(broker, body))
+    return connection.answer(lambda: held)
 
 
 def remembering_locks(broker: RequestContext, gated: Handler) -> Handler:
@@ -60,8 +60,17 @@ async def _record_and_lock(
     """Lock once the layouts of these topics say whether the consumer group must wait at cuts."""
     for topic in topics:
         await broker.layouts.record(body.consumer_group, topic, ordered=not body.unordered)
-    held = LockOkBody(lock_ok_mq_set=_lock(broker, body))
+    held = _with_notes(broker, body, _lock(broker, body))
     return await connection.answer_parts(held.encode_parts())
+
+
+def _with_notes(
+    broker: RequestContext, body: LockBatchBody, held: list[MessageQueue]
+) -> LockOkBody:
+    new = set(body.lmq_new or ())
+    found = (broker.finished.locked((body.consumer_group, q.topic, q.queue_id)) for q in set(held))
+    notes = [note for note in found if note and note.queue in new]
+    return LockOkBody(lock_ok_mq_set=held, lmq_finished=notes or None)
 
 
 def _lock(broker: RequestContext, body: LockBatchBody) -> list[MessageQueue]:
@@ -82,6 +91,9 @@ def unlock(
 ) -> RemotingCommand:
     """Release locks; some clients send it one-way."""
     body = _body(command)
+    for note in body.lmq_finished or ():
+        if broker.locks.holder(body.consumer_group, note.queue) == body.client_id:
+            broker.finished.put((body.consumer_group, note.queue.topic, note.queue.queue_id), note)
     for one in body.mq_set:
         queue = GroupQueue(body.consumer_group, one.topic, one.queue_id)
         broker.modes.before_unlock(queue, body.client_id)

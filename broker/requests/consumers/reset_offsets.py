@@ -102,7 +102,11 @@ async def _store(broker: RequestContext, offsets: FlatOffsets) -> None:
     await broker.layouts.rewind(offsets)
     async with broker.popped.overruled(lambda queue: queue in offsets):
         for at in range(0, len(rows), _STORED_AT_ONCE):
-            await broker.node.put_offsets(dict(rows[at : at + _STORED_AT_ONCE]))
+            some = dict(rows[at : at + _STORED_AT_ONCE])
+            try:
+                await broker.node.put_offsets(some)
+            finally:
+                broker.finished.reset(some)
 
 
 async def _refuse_reordering(broker: RequestContext, offsets: FlatOffsets) -> None:

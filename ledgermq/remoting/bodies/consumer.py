@@ -26,12 +26,26 @@ class GroupList(Body):
     group_list: list[str] = []
 
 
+class Finished(Body):
+    """What ordered members have finished in a queue beyond its committed `offset`.
+
+    Attributes:
+        messages: queue offset -> the sum of the message's store time and log position, which
+            differs in a topic that is restored or created again.
+    """
+
+    queue: MessageQueue = MessageQueue()
+    offset: int = -1
+    messages: dict[int, int] = {}
+
+
 class LockBatchBody(Body):
     """Body of 41 and 42.
 
     Attributes:
         unordered: ledgermq's consumer locks only for a clean hand-over.
         lmq_new: the queues of `mq_set` that ledgermq's ordered consumer does not hold yet.
+        lmq_finished: in an unlock, notes for the next holders.
     """
 
     consumer_group: str = ""
@@ -40,12 +54,14 @@ class LockBatchBody(Body):
     mq_set: list[MessageQueue] = []
     unordered: bool | None = None
     lmq_new: list[MessageQueue] | None = None
+    lmq_finished: list[Finished] | None = None
 
 
 class LockOkBody(Body):
     """Reply of 41: the queues that are now locked for the client."""
 
     lock_ok_mq_set: list[MessageQueue] = msgspec.field(name="lockOKMQSet", default_factory=list)
+    lmq_finished: list[Finished] | None = None
 
 
 class Connection(Body):

@@ -10,12 +10,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from itertools import count, dropwhile, product
+from itertools import count, product
 from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
 
-from ledgermq import SendResult, sync
+from ledgermq import sync
 
 WAIT_S = 60
 # Longer than any test, so a message that waits for its lease fails the test.
@@ -67,7 +67,6 @@ class Cell:
         self.kind, self.folder, self.nameserver = kind, folder, nameserver
         self.name = uuid4().hex[:12]
         self.sent: Counter[str] = Counter()
-        self._places: dict[tuple[str, int], SendResult] = {}
         self.workers: list[subprocess.Popen[bytes]] = []
         self.admin = sync.Admin(nameserver, timeout=WAIT_S).start()
         self._producer = sync.Producer("shop", nameserver, timeout=WAIT_S).start()
@@ -86,7 +85,7 @@ class Cell:
         """Send these actions to each key; a key is one letter."""
         for action, key in product(actions, keys):
             body = json.dumps([self.sent[key], action])
-            self._places[key, self.sent[key]] = self._producer.send(self.name, body, key=key)
+            self._producer.send(self.name, body, key=key)
             self.sent[key] += 1
 
     @contextmanager
@@ -169,15 +168,6 @@ class Cell:
         letters = self.admin.dead_letters(self.name)
         return sorted((one.message.key, one.attempts, one.error) for one in letters)
 
-    def _has_overtaken(self, message: tuple[str, int]) -> bool:
-        """Whether a worker has ended a message, and left an earlier one of its queue to another."""
-        pids: dict[tuple[str, int], int] = {}
-        for step in self.steps("end"):
-            pids.setdefault((step.key, step.number), step.pid)
-        own, later = self._places[message], dropwhile(lambda other: other != message, pids)
-        left = (self._places[other] for other in later if pids[other] != pids[message])
-        return any(at.queue == own.queue and at.queue_offset < own.queue_offset for at in left)
-
     def finish(self, *, dead: int = 0, may_repeat: bool = False, is_ordered: bool = True) -> None:
         """Wait until all messages are handled, stop the workers, and check repeats and order."""
 
@@ -190,9 +180,6 @@ class Cell:
                 self.stop(worker)
         assert len(self.dead_letters()) == dead
         repeated = [message for message, times in ended().items() if times > 1]
-        # An ordered `Consumer` hands over only the offset of its first unfinished message.
-        if repeated and self.kind.is_ordered and not self.kind.pops:
-            may_repeat = may_repeat or all(map(self._has_overtaken, repeated))
         assert may_repeat or repeated == []
         for key in self.sent if is_ordered and self.kind.is_ordered else ():
             has_batches = self.kind.has_batches

@@ -17,6 +17,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import PendingAppends
 from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.finished_notes import FinishedNotes
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
@@ -243,6 +244,7 @@ class Bench:
         """Serve the requests of a module in `broker/requests/`, for a broker of these fakes."""
         others = OtherGroups(BROKER, None, None)
         defaults = {
+            "finished": FinishedNotes(),
             "layouts": Layouts(self.node, BROKER, ClientTable(), OrderLocks(), others),
             "config": BROKER,
             "metadata": self.metadata,

@@ -1,0 +1,59 @@
+"""Keeps what an ordered member has finished in a queue for the queue's next holder. No I/O.
+
+The notes are only in the leader's memory. Without one, the next holder repeats these messages.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from ledgermq.remoting.bodies.consumer import Finished
+
+# The oldest notes are dropped above this number of messages; each note adds `_OVERHEAD`.
+MAX_MESSAGES: Final = 250_000
+_OVERHEAD: Final = 8
+# Replaces a note from a reset until the next lock or renewal: an older one may be under way.
+_RESET: Final = Finished()
+
+# Consumer group, topic and queue id.
+_Key = tuple[str, str, int]
+
+
+class FinishedNotes:
+    """The last note of each queue, until its consumer offset is moved or reset."""
+
+    def __init__(self) -> None:
+        self._notes: dict[_Key, Finished] = {}
+        self._size = 0
+
+    def put(self, key: _Key, note: Finished) -> None:
+        """Keep the note of a holder that unlocks."""
+        if self._notes.get(key) is not _RESET:
+            self._drop(key)
+            self._notes[key] = note
+            self._size += len(note.messages) + _OVERHEAD
+        while self._size > MAX_MESSAGES:
+            self._drop(next(iter(self._notes)))
+
+    def locked(self, key: _Key) -> Finished | None:
+        """Return the note for a queue's holder. It is kept, because the response may be lost."""
+        if self._notes.get(key) is _RESET:
+            self._drop(key)
+        return self._notes.get(key)
+
+    def committed(self, key: _Key, offset: int) -> None:
+        """Drop the note of another offset: a consumer that returns to it wants all messages."""
+        if (note := self._notes.get(key, _RESET)) is not _RESET and note.offset != offset:
+            self._drop(key)
+
+    def reset(self, keys: Iterable[_Key]) -> None:
+        """Drop the notes of queues whose offsets an operator sets."""
+        for key in keys:
+            self.put(key, _RESET)
+
+    def drop_group(self, group: str) -> None:
+        """Drop the notes of a deleted consumer group."""
+        self.reset([key for key in self._notes if key[0] == group])
+
+    def _drop(self, key: _Key) -> None:
+        if note := self._notes.pop(key, None):
+            self._size -= len(note.messages) + _OVERHEAD
