@@ -5,7 +5,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.delivery.queue_modes import QueueModes
@@ -253,6 +255,8 @@ class Bench:
             "clients": ClientTable(),
             "access": Access(),
             "popped": NoPops(),
+            "engine": SimpleNamespace(node=self.node, metadata=self.metadata, wall_ms=wall_ms),
+            "filters": Mock(),
             "last_reset": None,
             "has_expired": lambda _record: False,
         }

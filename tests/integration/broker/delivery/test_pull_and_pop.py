@@ -44,7 +44,7 @@ def _short_waits(monkeypatch) -> None:
     monkeypatch.setattr(inherited_retries, "_ROUND_S", 0.02)
     monkeypatch.setattr(queue_modes, "_ROUND_S", 0.02)
     monkeypatch.setattr(queue_modes, "_UNLOCKED_MS", 50)
-    monkeypatch.setattr(pulls, "_WITHOUT_LOCK_S", 0.01)
+    monkeypatch.setattr(pulls, "_WAIT_S", 0.01)
     monkeypatch.setattr(order_locks, "GONE_MS", 50)
 
 

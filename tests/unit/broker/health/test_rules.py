@@ -163,6 +163,7 @@ CASES = {
     "silent": (facts([queue()], [member(1), SILENT]), Kind.SILENT_MEMBER),
     "silent with a lock": (facts([queue()], [SILENT], Obstacle(lock="z")), Kind.VANISHED_LOCK),
     "left with a lock": (facts([queue()], [member(1)], Obstacle(lock="z")), Kind.VANISHED_LOCK),
+    "a filter": (facts([queue()], [member(0)], Obstacle(filter_wait=True)), Kind.FILTER_WAIT),
     "a cut": (facts([queue()], [member(0)], Obstacle(cut="waits")), Kind.CUT),
     "a cut that it nears": (facts([queue(), MOVING], [member(0, 1)], Obstacle(cut="waits")), None),
     "a full disk": (popping_at_a_full_disk(), Kind.FULL_DISK),
