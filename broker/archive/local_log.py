@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 from ledgermq.base.errors import LedgerMQError, StorageError
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
 from ledgermq.compiled import IS_COMPILED
+from ledgermq.dledger.rpc.codec import MAX_RECORD_BYTES
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry import Buffer
@@ -20,7 +21,7 @@ from .piece_memory import PieceMemory
 from .pieces import Piece, build_piece
 from .sorting import sort_entries
 
-# A piece or a tail takes no further entry once it has this size.
+# A piece or a tail takes no further append once it has this size.
 PIECE_BYTES: Final = 16 << 20
 TAIL_BYTES: Final = 4 << 20
 # The thread releases the GIL after each chunk, that is, within about a millisecond.
@@ -58,6 +59,7 @@ class _Chunks:
     def _read_and_check(self) -> Iterator[Buffer]:
         """Like `Ledger.read_entries` in a loop, without its copy and its reads of the index."""
         ledger, index, room = self.ledger, self.first, self.max_bytes
+        spare = MAX_RECORD_BYTES  # for the rest of the last append
         pos, chain = ledger.header_of(index).pos, ledger.end_before(index)[1]
         while index <= self.last and room > 0:
             size = min(room, _CHUNK_BYTES)
@@ -72,6 +74,9 @@ class _Chunks:
             self.checked.append((pos, len(chunk)))
             index, pos, room = index + count, pos + len(chunk), room - len(chunk)
             yield chunk
+            if room <= 0 and (rest := ledger.header_of(index - 1).channel):
+                self.last, room = min(self.last, index - 1 + rest), spare
+                spare = 0
         self.last = index - 1
 
     def _read_again(self) -> Iterator[bytes]:

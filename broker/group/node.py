@@ -27,7 +27,7 @@ from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.parts.archive import ArchiveTrim, TopicExpire
 from ledgermq.broker.state.parts.base import slices
-from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut
+from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.log import LogBegin, MembersPut, Noop
 from ledgermq.broker.state.parts.stale_marks import QueueBegin
 from ledgermq.broker.state.parts.topics import (
@@ -106,7 +106,7 @@ class Node(BrokerNode):
                 config.offset_flush_interval_ms,
                 min(_MAX_OFFSETS_BYTES, config.mapped_file_size_commit_log // 4),
                 may_write=lambda: self.takes_appends,
-                write=self._append_op,
+                write=self._append_offsets,
             ),
         )
         # The timer that repeats `_prepare`.
@@ -292,6 +292,9 @@ class Node(BrokerNode):
             on_done(refusal)
             return
         self.pending.place(record, on_done)
+
+    def _append_offsets(self, ops: list[OffsetsPut], on_done: OnDone) -> None:
+        self.pending.place_all([*map(self.records.internal, ops)], on_done)
 
     def forget_before(self, index: int) -> None:
         """Have every replica remove its entries before `index`."""

@@ -270,7 +270,7 @@ class StandaloneNode(BrokerNode):
             self._offsets.drop_group(name)
         deleted, settle = awaited()
         # After the offsets that are being written, or they would come back.
-        self._keep_offsets(GroupDelete(name=name, clean_offsets=clean_offsets), settle)
+        self._keep_offsets([GroupDelete(name=name, clean_offsets=clean_offsets)], settle)
         await deleted
         await self._saved(self._tables.save_groups())
         if clean_offsets:
@@ -353,15 +353,15 @@ class StandaloneNode(BrokerNode):
         self._apply(OffsetsPut(offsets=offsets))
         await self._save_tables()
 
-    def _keep_offsets(self, op: OffsetsPut | GroupDelete, on_done: OnDone) -> None:
-        self._begin(self._keep_synced(op, on_done))
+    def _keep_offsets(self, ops: Sequence[OffsetsPut | GroupDelete], on_done: OnDone) -> None:
+        self._begin(self._keep_synced(ops, on_done))
 
-    async def _keep_synced(self, op: OffsetsPut | GroupDelete, on_done: OnDone) -> None:
-        await self._apply_synced(op)
+    async def _keep_synced(self, ops: Sequence[OffsetsPut | GroupDelete], on_done: OnDone) -> None:
+        await self._apply_synced(*ops)
         on_done(AppendResult(0, 0))
         await self._try(self._tables.save_offsets)
 
-    async def _apply_synced(self, op: OffsetsPut | GroupDelete) -> None:
+    async def _apply_synced(self, *ops: OffsetsPut | GroupDelete) -> None:
         """Change offsets in memory after an fsync of the log.
 
         After a loss of power a group must not be ahead of the log, nor must the progress of delayed
@@ -369,7 +369,8 @@ class StandaloneNode(BrokerNode):
         """
         async with self._offsets_lock:
             await self._try(partial(self._appends.durable, self._appends.written_end))
-            self._apply(op)
+            for op in ops:
+                self._apply(op)
 
     async def close(self) -> None:
         """Save the last consumer offsets and all tables."""

@@ -47,7 +47,7 @@ class OffsetBuffer:
         max_record_bytes: int,
         *,
         may_write: Callable[[], bool],
-        write: Callable[[OffsetsPut, OnDone], None],
+        write: Callable[[list[OffsetsPut], OnDone], None],
     ) -> None:
         """Nothing is written yet.
 
@@ -55,7 +55,7 @@ class OffsetBuffer:
             interval_ms: longest time between the arrival of an offset and its write.
             max_record_bytes: largest record; more offsets are written in several.
             may_write: whether this node can append now.
-            write: appends one record.
+            write: appends records, all or none.
         """
         self._interval_s = interval_ms / 1000
         self._max_record_bytes = max_record_bytes
@@ -111,10 +111,7 @@ class OffsetBuffer:
             self._arm()
 
     def put_now(self, offsets: FlatOffsets, on_done: OnDone) -> None:
-        """Store offsets, at least one, and write them at once.
-
-        `on_done` gets the outcome of the last record. If that is applied, the others are, too.
-        """
+        """Store offsets, at least one, and write them at once."""
         for key, offset in offsets.items():
             self.put(*key, offset)
         self._write_all([(*key, offset) for key, offset in offsets.items()], on_done)
@@ -157,10 +154,8 @@ class OffsetBuffer:
     def _write_all(self, rows: Iterable[_Row], on_done: OnDone | None = None) -> None:
         self._writes += 1
         records = list(self._records(rows))
-        for record in records:
-            told = on_done if record is records[-1] else None
-            written = partial(self._written, record, self._writes, told)
-            self._write(OffsetsPut(offsets=record), written)
+        written = partial(self._written, records, self._writes, on_done)
+        self._write([OffsetsPut(offsets=record) for record in records], written)
 
     def _records(self, rows: Iterable[_Row]) -> Iterator[Offsets]:
         record: Offsets = {}
@@ -177,13 +172,13 @@ class OffsetBuffer:
 
     def _written(
         self,
-        record: Offsets,
+        records: list[Offsets],
         write: int,
         on_done: OnDone | None,
         result: AppendResult | PeerError,
     ) -> None:
-        """Remove the offsets of an applied record; those of a refused one are written again."""
-        if not isinstance(result, PeerError):
+        """Remove the offsets of applied records; those of refused ones are written again."""
+        for record in () if isinstance(result, PeerError) else records:
             for group, by_topic in record.items():
                 for topic, queues in by_topic.items():
                     waiting = self._moved.get(group, {}).get(topic, {})

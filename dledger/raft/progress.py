@@ -30,6 +30,7 @@ class Progress:
         "admit_sent",
         "barrier",
         "complete_ms",
+        "counts_from",
         "declined_ms",
         "disk_percent",
         "fetch_token",
@@ -67,6 +68,8 @@ class Progress:
         self.disk_percent = 0
         # Highest index up to which its log is known to be equal to this one, and on its disk.
         self.match = NONE
+        # Acks below this index may end inside an append, so they commit no entry of it.
+        self.counts_from = NONE
         # Next index to send.
         self.next = next_index
         # Token of the running fetch; 0: none.

@@ -177,8 +177,12 @@ def _on_ack(s: RaftState, m: PushReply, p: Progress) -> None:
         p.next = m.match + 1
     else:
         return
+    if p.phase is not Phase.REPLICATE:
+        # Pushes end with an append, and so does this log. What a crash has left there may not.
+        p.counts_from = min(p.next, s.log.last_index)
     p.phase = Phase.REPLICATE
-    p.acked(m.match)
+    is_whole = m.match >= p.counts_from
+    p.acked(m.match if is_whole else min(m.match, max(s.commit, s.term_first_index)))
     if m.match > s.commit or p.barrier is not None:
         evaluate_commit(s)
     transfer.proceed(s)

@@ -112,6 +112,7 @@ def state_of_leader(s: RaftState) -> LeaderSteadyState | None:
             and p.phase is Phase.REPLICATE
             and p.next - 1 == s.log.last_index
             and not p.fetch_token
+            and p.counts_from <= s.commit + 1
         ):
             return None
         counts = is_member and peer in s.config.voters

@@ -36,6 +36,7 @@ _SURVEY_MS: Final = 60_000
 # The uploader looks at the log eight times within the timeout, and at least this often.
 _MAX_TICK_S: Final = 1.0
 _MAX_BACKOFF_TICKS: Final = 10
+_APPLY_PAUSE_S: Final = 0.005
 _WARNING_MS: Final = 60_000
 # Docker kills a process 10 s after it has asked it to stop.
 _LAST_UPLOAD_S: Final = 3.0
@@ -167,7 +168,7 @@ class Uploader(LeaderTask):
         try:
             async with asyncio.timeout(_LAST_UPLOAD_S):
                 await self._follow(await self._ownership.survey())
-                await self._put_tails(applied)
+                await self._put_tails(max(applied, self._log.core.commit))
                 await self._load(state.generation)
                 if self._lacks_snapshot() and (snapshot := self._due_snapshot()):
                     await self._put_snapshot(snapshot, self._restore_begin())
@@ -269,8 +270,10 @@ class Uploader(LeaderTask):
         await self._follow(tails)
         began_ms, must_flush = self._log.host.mono_ms(), self._must_flush()
         snapshot, begin = self._due_snapshot(), self._restore_begin()
-        last, end_pos = self._node.dispatcher.applied, self._node.dispatcher.end_pos
-        await self._put_pieces(last, end_pos, tails)
+        last = self._log.core.commit  # unlike the applied index, it ends an append
+        while self._node.dispatcher.applied < last:  # noqa: ASYNC110 - ends with the leadership
+            await asyncio.sleep(_APPLY_PAUSE_S)
+        await self._put_pieces(last, self._node.dispatcher.end_pos, tails)
         if must_flush:
             await self._put_tails(last)
             if snapshot is not None:

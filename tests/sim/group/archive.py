@@ -100,6 +100,8 @@ class SimArchive(MemoryStore):
             index = parsed.last_index
             is_committed = index < len(entries) and entries[index].chain == parsed.chain
             require(is_committed, "uploads_are_committed", f"{name} is not in the committed log")
+            if parsed.kind is Kind.TAIL and self._group.rules.is_open(entries[index]):
+                require(self._group.ends_file(index), "tails_end_appends", f"{name} tears one")
 
     def _check_delete(self, name: str) -> None:
         parsed, state = parse_name(name), self._state

@@ -96,10 +96,14 @@ BEFORE_SWITCHES = [
     Found(0x3CA, "simulation: a restored machine lost its address to one that no longer ran"),
     Found(0x6F7F6AE41478, "simulation: the operator emptied a left-out store only with a leader"),
 ]
-# Add a new seed here.
-FOUND = [
+# The runs of these seeds have the size limits of the product.
+BEFORE_LIMITS = [
     *BEFORE_SWITCHES,
     Found(0x185, "simulation: the only store that survived a takeover had a damaged entry"),
     Found(0x15F, "a node that was filled from a snapshot did not index the keys before it"),
     Found(0x378, "simulation: a late repair made a healed link slow again"),
+]
+# Add a new seed here.
+FOUND = [
+    *BEFORE_LIMITS,
 ]

@@ -32,6 +32,7 @@ from .deliveries import Deliveries
 from .expiry import REAL_FILE_TIME, Expiry
 from .intruder import CHECKS_USERS
 from .knowledge import Written
+from .limits import drawn_limits
 from .marks import Mark, Marks
 from .member import Member, make_config
 from .observe import Observer
@@ -39,6 +40,7 @@ from .promises import Promises
 from .rules import Rules
 from .run_settings import RunSettings, has_retries
 from .story import Story
+from .tearing import Releases
 from .truth import Truth
 
 if TYPE_CHECKING:
@@ -63,6 +65,9 @@ class Group:
         patches.enter_context(patch.object(queue_table, "_SOME_QUEUES", settings.some_queues))
         if settings.clients:
             patches.enter_context(simulated_globals(self))
+        for limit in drawn_limits(seed) if settings.limits else ():
+            patches.enter_context(patch.object(*limit))
+        self.releases = Releases(self, patches)
         # A separate random source: operations must not depend on the numbers that the world draws.
         self.rng = Random(seed ^ 0x6E656D65736973)
         self.story = Story()
@@ -78,6 +83,7 @@ class Group:
         self.members = self._make_members()
         witnesses = [m.witness for m in self.members.values()]
         self.rules = Rules(witnesses, self.truth, self._on_disk)
+        self.rules.may_tear = settings.mixed
         self.promises = Promises(self.truth)
         self.deliveries = Deliveries(self)
         self.confirmations = Confirmations(self)
@@ -140,6 +146,11 @@ class Group:
         """Return the ready leader of the highest term."""
         ready = [m for m in self.members.values() if m.ready]
         return max(ready, key=lambda m: m.witness.hard_state[0], default=None)
+
+    def ends_file(self, index: int) -> bool:
+        """Return whether a committed entry starts a log file after entry `index`."""
+        following = self.truth.entries[index + 1 : index + 2]
+        return any(written.pos % self.settings.segment_bytes == 0 for written in following)
 
     def _on_disk(self, name: NodeId, written: Written) -> bool:
         """Return whether this entry is certain to survive a power loss of the member."""

@@ -13,13 +13,15 @@ class Written:
     logs are equal up to an entry if they have the same instance.
     """
 
-    __slots__ = ("chain", "data", "index", "pos", "term")
+    __slots__ = ("chain", "data", "index", "pos", "rest", "term")
 
     def __init__(self, header: entry.EntryHeader, data: bytes) -> None:
         self.index = header.log_index
         self.term = header.term
         self.chain = header.chain_crc
         self.pos = header.pos
+        # The number of entries that follow in its append.
+        self.rest = header.channel
         # Header and record.
         self.data = data
 
@@ -66,6 +68,7 @@ class Witness:
         stores: ids of the stores that the machine has had.
         store_life: number of times the store was wiped.
         claim: highest index that the member has reported as durable.
+        counted: highest index whose commit may have relied on this store.
         lost_log: log and `claim` before the store was wiped or damaged; acknowledgements sent
             before that may still arrive.
         hard_state: persisted term and vote.
@@ -81,6 +84,7 @@ class Witness:
     held: HeldLog = field(default_factory=HeldLog)
     store_life: int = 0
     claim: int = NONE
+    counted: int = NONE
     lost_log: tuple[HeldLog, int] | None = None
     hard_state: tuple[int, NodeId | None] = (0, None)
     standing: Standing = Standing.MEMBER
@@ -93,7 +97,7 @@ class Witness:
         self.store_life += 1
         self.lost_log = (self.held, self.claim)
         self.held = HeldLog()
-        self.claim = NONE
+        self.claim = self.counted = NONE
         self.emptying = None
         self.hard_state = (0, None)
 

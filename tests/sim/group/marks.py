@@ -9,6 +9,7 @@ class Mark(Enum):
 
     TAIL_TRUNCATED = "an uncommitted tail truncated"
     CRASH_BEFORE_SYNC = "a crash between pwrite and fdatasync"
+    APPEND_DROPPED = "an unfinished append dropped"
     SYNC_AFTER_CUT = "an fsync that ends after a cut"
     SNAPSHOT_UNDER_WRITES = "a snapshot transfer under writes"
     TOPIC_ACROSS_FAILOVER = "a topic deleted and re-created across a failover"

@@ -153,6 +153,7 @@ class Member:
         if self.alive or self._group.is_over:
             return
         self._flags = flags
+        self._group.releases.starts(self)
         self._process = self.machine.boot()
         self.joined = self.stopping = False
         self.replica = None

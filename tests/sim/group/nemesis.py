@@ -10,6 +10,7 @@ from . import faults_disk as disk
 from . import faults_network as network
 from . import faults_process as process
 from .faults import Trouble, widen
+from .tearing import tear_append
 
 if TYPE_CHECKING:
     from .group import Group
@@ -80,6 +81,8 @@ class Nemesis:
             table = [row for row in table if row[2] is not disk.move_stores]
         elif _has_late_answers(group.seed):
             table.append((20, "late answers", network.late_answers))  # few cause a late ack
+        if group.settings.limits:
+            table.append((20, "crash in an append", tear_append))
         if group.settings.clients:
             table = [row for row in table if row[2] not in _CLOCK_STEPS]
         self._table = [(w * _FAVOUR if (w, n, a) in liked else w, n, a) for w, n, a in table]

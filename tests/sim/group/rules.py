@@ -3,7 +3,7 @@
 Each rule has a name; each check costs O(1) per step or per entry.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from ledgermq.dledger.ids import NONE, NodeId, Standing
@@ -37,12 +37,25 @@ class Rules:
         self.elections: list[tuple[int, NodeId]] = []
         # A majority lost power under ASYNC_FLUSH: the log of the next leader counts as committed.
         self.void = False
+        # Some members run a release that tears appends.
+        self.may_tear = False
+        # Term and record of the entries that are not the last of their append.
+        self._continued: set[tuple[int, bytes]] = set()
         self._on_disk = on_disk
         self._written: dict[tuple[int, int], Written] = {}
         # Grants by (voter, life of its store, term).
         self._votes: dict[tuple[NodeId, int, int], NodeId] = {}
 
     # --- the log ------------------------------------------------------------------------------
+
+    def staged(self, term: int, records: Sequence[bytes]) -> None:
+        """Record an append of a leader, whatever the headers of its entries will say."""
+        self._continued.update((term, record) for record in records[:-1])
+
+    def is_open(self, written: Written) -> bool:
+        """Return whether a log that ends with this entry has a torn append, without an excuse."""
+        is_continued = written.rest > 0 or (written.term, written.record) in self._continued
+        return is_continued and not self.may_tear
 
     def wrote(self, w: Witness, data: bytes) -> None:
         """Record entries that a member wrote to its log, synced or not."""
@@ -80,7 +93,7 @@ class Rules:
                     "committed_stays",
                     f"{w.name} cuts {written.index}@{written.term}, which is committed",
                 )
-        w.claim = min(w.claim, first - 1)
+        w.claim, w.counted = min(w.claim, first - 1), min(w.counted, first - 1)
 
     def _is_committed(self, written: Written) -> bool:
         entries = self.truth.entries
@@ -122,6 +135,14 @@ class Rules:
 
         `excused`: the simulation damaged the store, and the node knows that entries are missing.
         """
+        if end < w.counted and not excused:
+            raise ViolationError(
+                "counted_stays", f"{w.name} comes back with {end}, a commit counted {w.counted}"
+            )
+        w.counted = min(w.counted, end)
+        # An older leader pushes parts of appends, and cuts them.
+        while self.may_tear and w.claim > end and (last := w.held.at(w.claim)) and last.rest:
+            w.claim -= 1
         if end < w.claim and not excused:
             raise ViolationError(
                 "durable_stays", f"{w.name} comes back with {end}, {w.claim} was durable"
@@ -247,6 +268,8 @@ class Rules:
                         "committed_never_changes", f"{w.name} commits another entry at {i}"
                     )
             elif not self.void:
+                if i and truth.entries[-1].term != written.term and self.is_open(truth.entries[-1]):
+                    raise ViolationError("appends_are_whole", f"entry {i - 1} lacks its successor")
                 truth.commit(written, core.term)
         w.commit = index
 
@@ -266,6 +289,11 @@ class Rules:
                 "commit_needs_quorum", f"{w.name} commits {index}, durable on {holders} only"
             )
         assert written is not None
+        if written.rest:
+            raise ViolationError("commits_end_appends", f"{w.name} commits only up to {index}")
+        for holder in map(self.witnesses.__getitem__, holders):
+            if holder.claim >= index and holder.held.at(index) is written:
+                holder.counted = index
         on_disk = [
             name
             for name in holders

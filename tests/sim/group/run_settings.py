@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from random import Random
 
-from .found import BEFORE_KEYS, BEFORE_MOVES, BEFORE_SWITCHES, EARLY
+from .found import BEFORE_KEYS, BEFORE_LIMITS, BEFORE_MOVES, BEFORE_SWITCHES, EARLY
 
 KIB = 1 << 10
 _EARLY = {found.seed: found for found in EARLY}
@@ -11,6 +11,8 @@ _BEFORE_MOVES = {found.seed for found in BEFORE_MOVES}
 _BEFORE_KEYS = {found.seed for found in BEFORE_KEYS}
 _BEFORE_RETRIES = {*_EARLY, *_BEFORE_MOVES, *_BEFORE_KEYS}
 _BEFORE_SWITCHES = {found.seed for found in BEFORE_SWITCHES}
+# Tests rely on the runs of these seeds.
+_BEFORE_LIMITS = {*range(0x140), 0x224, *(found.seed for found in BEFORE_LIMITS)}
 
 # Kinds of faults; those of one kind are more frequent in a run.
 TASTES = ("network", "disk", "process", "mixed", "operator")
@@ -50,6 +52,8 @@ class RunSettings:
         moves: stores are moved, so nodes start from copies.
         signed: the brokers check users, and the clients sign their requests.
         lone_faults: after the recovery, the leader's disk fills up and an entry is damaged.
+        limits: the seed draws the size limits, and nodes crash inside appends.
+        mixed: nodes alternate between this release and one that tears appends.
     """
 
     nodes: int
@@ -79,6 +83,8 @@ class RunSettings:
     replaces: bool = False
     moves: bool = False
     lone_faults: bool = False
+    limits: bool = False
+    mixed: bool = False
 
 
 def has_clients(seed: int) -> bool:
@@ -143,7 +149,9 @@ def settings_of(seed: int) -> RunSettings:
     rng = Random(seed)
     settings = replace(_draw(rng), archive=has_archive(seed), moves=seed not in _BEFORE_MOVES)
     settings = replace(settings, expiry=has_expiry(seed) and not settings.may_void)
+    settings = replace(settings, limits=seed not in _BEFORE_LIMITS)
     if not has_clients(seed):
+        settings = replace(settings, mixed=settings.limits and seed % 5 < 2)
         grows = seed % 16 in (0x4, 0x8) and seed not in _EARLY
         replaces = seed % 8 == 2 and seed not in _EARLY
         settings = replace(settings, replaces=replaces and not settings.may_void)

@@ -26,6 +26,7 @@ from ledgermq.broker.requests.pop import pops as pop
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets
+from ledgermq.dledger import server
 from ledgermq.dledger.clocks import Clocks
 from ledgermq.dledger.flusher import Flusher
 from ledgermq.dledger.ids import Standing
@@ -34,12 +35,13 @@ from ledgermq.dledger.raft import identity, replication, transfer
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.hard_state import HardState
+from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.segments import Segments
 from ledgermq.remoting.bodies.registration import TopicConfig
 
 from .run import run_seed
-from .run_settings import has_clients
+from .run_settings import has_clients, settings_of
 
 pytestmark = pytest.mark.slow
 
@@ -294,6 +296,29 @@ def test_runs_with_clients_detect_a_broken_rule(
 ) -> None:
     break_rule(owner, name, broken, monkeypatch)
     assert_detected(rules, clients=True)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "broken", "rule"),
+    [
+        (Ledger, "stage", lambda real: lambda *args, **_: real(*args), "appends_are_whole"),
+        (Ledger, "drop_open_append", lambda *_, **__: None, "appends_are_whole"),
+        (
+            Ledger,
+            "drop_open_append",
+            lambda log, kept, **_: log.truncate(kept + 1),
+            "counted_stays",
+        ),
+        (server, "whole_appends", lambda read, *bounds: read(*bounds), "commits_end_appends"),
+    ],
+    ids=["appends are not marked", "a part stays", "whole ones are dropped", "pushes split them"],
+)
+def test_runs_with_small_limits_detect_a_broken_rule(
+    owner: Any, name: str, broken: Any, rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    break_rule(owner, name, broken, monkeypatch)
+    seeds = (s for s in count() if settings_of(s).limits and not has_clients(s))
+    assert rule in (run_seed(seed).violation for seed in islice(seeds, SEEDS))
 
 
 def break_rule(owner: Any, name: str, broken: Any, monkeypatch: pytest.MonkeyPatch) -> None:

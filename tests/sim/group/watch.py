@@ -3,7 +3,7 @@
 They are set on the instances, so the product's code is unchanged.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from ledgermq.dledger.ids import NodeId
@@ -139,6 +139,11 @@ class Watch:
             self._rules.emptied(w)
             self._wrap_cache()
 
+        def stage(term: int, records: Sequence[bytes], **how: bool) -> int:
+            self._rules.staged(term, records)
+            return real_stage(term, records, **how)
+
+        real_stage, ledger.stage = ledger.stage, stage
         ledger.truncate = truncate
         ledger.reset = reset
 

@@ -108,7 +108,7 @@ class FakeNode(BrokerNode):
 
     def __init__(self) -> None:
         unused: Any = None
-        offsets = OffsetBuffer(1000, 1 << 20, may_write=lambda: self.ready, write=self._append_op)
+        offsets = OffsetBuffer(1000, 1 << 20, may_write=lambda: self.ready, write=self._append_ops)
         pending = PendingAppends(unused, queue_end=lambda *_: 100)
         super().__init__(BROKER, Metadata(), BrokerStats(lambda: 0, 0), unused, pending, offsets)
         self.refusal: PeerError | None = None
@@ -128,7 +128,11 @@ class FakeNode(BrokerNode):
         self.metadata.apply(self.metadata.applied_index + 1, 1, encode_op(op))
 
     def _append_op(self, op: Op, on_done: OnDone) -> None:
-        self.write(op)
+        self._append_ops([op], on_done)
+
+    def _append_ops(self, ops: list[Op], on_done: OnDone) -> None:
+        for op in ops:
+            self.write(op)
         on_done(AppendResult(0, 0))
 
     def append(self, message: OutgoingRecord, on_done: OnDone, *, is_send: bool = True) -> None:

@@ -130,7 +130,8 @@ def test_encode_returns_the_same(index: int, term: int, pos: int, body: bytes, c
 def test_encode_entries_returns_the_same(
     index: int, term: int, pos: int, bodies: list[bytes], chain: int
 ) -> None:
-    same(entry_batch.encode_entries, index, term, pos, bodies, chain)
+    for rest in (0, 2, 100):
+        same(entry_batch.encode_entries, index, term, pos, bodies, chain, rest)
 
 
 def spoiled(data: bytes, flips: list[tuple[int, int]], cut: int) -> bytes:

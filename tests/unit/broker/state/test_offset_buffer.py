@@ -27,8 +27,8 @@ class Log:
     leads: bool = True
     records: list[tuple[Offsets, OnDone]] = field(default_factory=list)
 
-    def write(self, op: OffsetsPut, on_done: OnDone) -> None:
-        self.records.append((op.offsets, on_done))
+    def write(self, ops: list[OffsetsPut], on_done: OnDone) -> None:
+        self.records += [(op.offsets, on_done if op is ops[-1] else Mock()) for op in ops]
 
     def answer(self, result: AppendResult | PeerError) -> None:
         self.records.pop(0)[1](result)
