@@ -161,6 +161,15 @@ class GroupMembers:
             replaced
         )
 
+    def after_moves(self) -> Members | None:
+        """Leader: return the members with their new addresses, if it can append such a list now."""
+        if not self.newest.is_logged or not (moves := self._peers.moves):
+            return None
+        self._core.end_steady()
+        if self._core.change_obstacle(self.newest.index, self.voters):
+            return None
+        return self.now | {i: self.now[i]._replace(host=host) for i, (host, _) in moves.items()}
+
     def _replaced_by(self, members: Members, term: int, index: int) -> tuple[Record, ...]:
         """Leader: return the stores that the next member list replaces (docs/adr/0011)."""
         before = (self._lists[-1] if self._lists else self._configured).binding.stores
@@ -331,6 +340,12 @@ class GroupMembers:
         """The `unreachable` voters that connect to this member: they run at another address."""
         heard = {self._place_of(voter) for voter in self.voters if self._peers.is_heard(voter)}
         return [place for place in self.unreachable if place in heard]
+
+    @property
+    def moved(self) -> list[str]:
+        """Leader: the voters that have left their listed addresses, with those addresses."""
+        found = {*self._peers.elsewhere, *self._peers.moves}
+        return [self._place_of(voter) for voter in self.voters if voter in found]
 
     @property
     def linked(self) -> set[NodeId]:

@@ -22,7 +22,7 @@ from .raft.identity import Holder, Verdict, may_follow
 from .raft.messages import HeartbeatReply, InstallSnapshotReply, Message, VoteReply
 from .rpc import codec
 from .rpc.codec import Channel, Frame, Hello, Kind, Refusal
-from .rpc.greetings import announced, process_words, with_greeting
+from .rpc.greetings import MOVED_WORD, announced, place_words, process_words, with_greeting
 from .rpc.link import OutgoingLink
 from .rpc.link_server import LinkServer
 from .rpc.security import NO_DEMANDS, PeerSecurity, names_host
@@ -90,6 +90,10 @@ class Peers:
         self._everyone = members.members
         self._callbacks = callbacks
         self.clocks = Clocks(host, self_id, len(members.group[0]) // 2 + 1)
+        self._place = members.members[self_id][:2]
+        # The peers that have found this node only at that address, by their last greetings.
+        self._finders: dict[NodeId, bool] = {}
+        features = (*features, *place_words(*self._place))
         self._hello = Hello(
             group=group,
             sender=self_id,
@@ -213,6 +217,7 @@ class Peers:
             on_up=data_up,
             on_down=lambda: self._callbacks.on_data_down(peer),
             on_died=nothing,
+            is_heard=lambda: self.is_heard(peer),
             renew=self._renewed,
             check=check,
             security=self._security,
@@ -265,6 +270,21 @@ class Peers:
         """The other members to which the control connection is down."""
         others = self._members.members.keys() - {self._self_id}
         return {m for m in others if m not in self._control or not self._control[m].up}
+
+    @property
+    def elsewhere(self) -> set[NodeId]:
+        """The connected members that neither claim their listed address nor respond at it."""
+        links = self._control.items()
+        return {i for i, to in links if to.up and to.claimed and to.reached_at != to.place}
+
+    @property
+    def moves(self) -> dict[NodeId, tuple[str, int]]:
+        """Leader: the new addresses of members. Only admitted stores count, so no stray copy."""
+        links = {i: to for i, to in self._control.items() if to.up and self._core.is_up_to_date(i)}
+        found = {i: to.reached_at for i, to in links.items() if to.has_moved and to.reached_at}
+        if any(map(self._finders.get, links)):
+            found[self._self_id] = self._place
+        return {i: at for i, at in found.items() if at != self._everyone[i][:2]}
 
     def is_heard(self, peer: NodeId) -> bool:
         """Whether a member has a connection to this node."""
@@ -358,14 +378,16 @@ class Peers:
         if newer is not None:
             self.inviting[peer] = newer
             self._callbacks.on_invited()
+        self._finders[peer] = MOVED_WORD in announced(hello).words
         # A member may have moved with its store. Any other store must be at the listed address.
         is_listed = member.store_id in {greeting.store, *greeting.originals}
         if is_listed or (member.votes and not member.store_id):
             told = split_address(hello.address)
+            claimed = announced(hello).place if self._members.is_logged else None
             for links in (self._control, self._data):
                 # Others may connect as soon as this node listens, before it connects to them.
                 if peer in links:
-                    links[peer].may_be_at(host, told[0] if told else "")
+                    links[peer].may_be_at(host, told[0] if told else "", claimed=claimed)
         welcome = replace(self._hello, receiver=hello.sender, channel=hello.channel)
         # Older releases would mistake a changed greeting in a WELCOME for a restart of this node.
         return with_greeting(welcome, self._core.greeting) if greeting.can_bind else welcome

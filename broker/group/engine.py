@@ -44,12 +44,14 @@ from ledgermq.remoting.bodies.route import (
     LEADER,
     LEARNERS,
     MATCH_INDEXES,
+    MOVED,
     NO_VOTE,
     NODE,
     ROLE,
     SLOW,
     STORE,
     TERM,
+    UNLINKED,
     UNREACHABLE,
 )
 
@@ -254,6 +256,7 @@ class GroupEngine(Engine):
             on_snapshot_installed=self._on_snapshot_installed,
             on_stop=self._stop,
             members_in=members_in,
+            on_moved=self.node.on_moved,
             make_binding=self.node.make_binding,
             replaced=lambda: self.metadata.replaced,
         )
@@ -447,6 +450,7 @@ class GroupEngine(Engine):
         matches = [f"{p}:{core.match_of(p)}" for p in peers if p != self._config.dleger_self_id]
         _, learners = core.group
         away = self.log.members.unreachable
+        moved = self.log.members.moved if self.log.is_leader else []
         slow = [f"{place}: {reason}" for place, reason in self.log.members.slow.items()]
         leader, ignored = self.node.leader_address, self._expirer.ignored
         return {
@@ -461,7 +465,8 @@ class GroupEngine(Engine):
             **({} if core.votes else {NO_VOTE: "true"}),
             **({MATCH_INDEXES: " ".join(matches)} if self.log.is_leader else {}),
             **({LEARNERS: " ".join(learners)} if self.log.is_leader and learners else {}),
-            **({UNREACHABLE: ", ".join(away)} if self.log.is_leader and away else {}),
+            **({UNREACHABLE if self.log.is_leader else UNLINKED: ", ".join(away)} if away else {}),
+            **({MOVED: ", ".join(moved)} if moved else {}),
             **({SLOW: "; ".join(slow)} if self.log.is_leader and slow else {}),
             **({IGNORED_RESERVE_TIMES: " ".join(ignored)} if ignored else {}),
         }

@@ -306,6 +306,12 @@ class Node(BrokerNode):
         record = MembersPut(members=members)
         self.log.change_members(members, lambda: self._append_op(record, ignore))
 
+    def on_moved(self, members: Members) -> None:
+        """Append the new addresses of members; the call is repeated until the log has them."""
+        if self.takes_appends:
+            self.put_members(members)
+            log.warning("after a move, the group's members are %s", self.log.members.newest.text)
+
     def lead_without_archive(self) -> None:
         """Stop archiving only if the configuration disables it; missing keys may be a mistake."""
         state = self.metadata.archive

@@ -5,6 +5,8 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import NamedTuple
 
+from ledgermq.base.net.addresses import join_address, split_address
+from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.dledger.ids import NONE, Greeting
 from ledgermq.dledger.member_list import MemberList, decode_list
 
@@ -15,6 +17,10 @@ STORES_WORD = "stores"
 # Released nodes read this word too; they send it for the life of a process that started new.
 _NEW_WORD = "new"
 _NONCE_WORD = "nonce."
+# Precedes the node's own address in its dLegerPeers.
+_PLACE_WORD = "at:"
+# In a HELLO: the receiver responds at that address of its own, and not at its listed one.
+MOVED_WORD = "moved"
 _CONFIGURED_WORD = re.compile(r"file(\d{1,9})")
 _BOUND_WORD = re.compile(r"bound:(\d{1,19}):(\d{1,19}):(.*)")
 _ORIGINALS_WORD = re.compile(r"copy:(.*)")
@@ -30,6 +36,7 @@ class Announcement(NamedTuple):
         has_nonce: it can prove that it knows a secret.
         members: the newest list of members in its log, if there is one.
         greeting: its store; that of an older release follows from `members`.
+        place: its own address in its dLegerPeers; None in older releases.
     """
 
     process: str
@@ -38,6 +45,12 @@ class Announcement(NamedTuple):
     has_nonce: bool
     members: MemberList | None
     greeting: Greeting
+    place: tuple[str, int] | None
+
+
+def place_words(host: str, port: int) -> tuple[str, ...]:
+    """Return the word for a node's own address, if that names a machine."""
+    return () if host in EVERY_ADDRESS else (_PLACE_WORD + join_address(host, port),)
 
 
 def process_words(process: str, features: tuple[str, ...], configured_count: int) -> str:
@@ -53,15 +66,16 @@ def with_greeting(hello: Hello, greeting: Greeting) -> Hello:
         words.append(f"bound:{term}:{index}:{','.join(sorted(greeting.stores))}")
     if greeting.originals:
         words.append(f"copy:{','.join(sorted(greeting.originals))}")
-    return _with_words(hello, *words)
+    return with_words(hello, *words)
 
 
 def with_nonce(hello: Hello, nonce: str) -> Hello:
     """Add the word with which a node offers to prove that it knows a secret."""
-    return _with_words(hello, _NONCE_WORD + nonce)
+    return with_words(hello, _NONCE_WORD + nonce)
 
 
-def _with_words(hello: Hello, *words: str) -> Hello:
+def with_words(hello: Hello, *words: str) -> Hello:
+    """Add words to a HELLO or WELCOME."""
     return replace(hello, boot_id="+".join((hello.boot_id, *words)))
 
 
@@ -90,4 +104,6 @@ def announced(hello: Hello) -> Announcement:
     )
     has_nonce = any(word.startswith(_NONCE_WORD) for word in words)
     count = int(configured[1]) if configured else None
-    return Announcement(process, tuple(words), count, has_nonce, members, greeting)
+    places = (split_address(w[len(_PLACE_WORD) :]) for w in words if w.startswith(_PLACE_WORD))
+    place = next(places, None)
+    return Announcement(process, tuple(words), count, has_nonce, members, greeting, place)

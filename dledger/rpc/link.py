@@ -21,7 +21,7 @@ from ledgermq.base.tasks import cancel_all
 
 from . import codec
 from .codec import Frame, Hello, Kind, Refusal
-from .greetings import announced
+from .greetings import MOVED_WORD, announced, with_words
 from .security import (
     NO_DEMANDS,
     NO_SECRET,
@@ -29,6 +29,7 @@ from .security import (
     Greeting,
     PeerSecurity,
     StrangerError,
+    names_host,
 )
 from .wire import Wire
 
@@ -73,6 +74,8 @@ class OutgoingLink:
     Attributes:
         place: the peer's address in the list of members.
         reached_at: the address at which it has last answered.
+        claimed: the address in its own file, if that differs from `place`.
+        has_moved: it responds there, and did not at `place` although it was running.
         peer: the newest hello of the peer; None before the first.
         up: whether the connection can be used.
         refuses_outsider: the peer's newest reply was that this node is not a member.
@@ -97,6 +100,8 @@ class OutgoingLink:
         # Where the peer may be as well; see `may_be_at`. Each failure takes the next one.
         self._other_addresses: list[tuple[str, int]] = []
         self.reached_at: tuple[str, int] | None = None
+        self.claimed: tuple[str, int] | None = None
+        self.has_moved = False
         self.hello = hello
         self._renew = renew
         self._check = check
@@ -154,11 +159,15 @@ class OutgoingLink:
             return None
         return wire.send
 
-    def may_be_at(self, *hosts: str) -> None:
+    def may_be_at(self, *hosts: str, claimed: tuple[str, int] | None = None) -> None:
         """Note the hosts of a peer that has connected: its address in the list may be an old one.
 
         A peer with two addresses may connect from one and listen on the other.
         """
+        # Another port shows a proxy or a port mapping, which must not be bypassed.
+        is_other = claimed and claimed != self.place and claimed[1] == self.place[1]
+        self.claimed = claimed if is_other else None
+        hosts = (self.claimed[0], *hosts) if self.claimed else hosts
         places = [self.place, *((host, self.place[1]) for host in hosts if host)]
         self._other_addresses = [p for p in dict.fromkeys(places) if p != self._address]
 
@@ -172,6 +181,9 @@ class OutgoingLink:
         wait_s = _RETRY_MIN_S
         while True:
             begin_s = loop.time()
+            # A failure at the peer's place shows a move only if the peer was running.
+            is_listed = self._address == self.place and self.reached_at in {None, self.place}
+            may_be_down = is_listed and not self._is_heard()
             refused = await self._session()
             self.tried.set()
             if self.up:
@@ -182,7 +194,7 @@ class OutgoingLink:
                     wait_s = _RETRY_MIN_S
                     continue  # connect immediately: the result shows whether the process has ended
             # A failure at another address would interrupt the count of a proxy's drops.
-            elif not 0 < self._drops < _DROPS_OF_A_PROXY:
+            elif not (self.claimed and may_be_down) and not 0 < self._drops < _DROPS_OF_A_PROXY:
                 self._other_addresses.append(self._address)
                 self._address = self._other_addresses.pop(0)
             await asyncio.sleep(_REFUSED_RETRY_S if refused else wait_s)
@@ -259,6 +271,11 @@ class OutgoingLink:
         """
         await _dial(self._address, wire, self.place[0], self._security.client)
         hello = self._renew(self.hello)
+        # A certificate for the listed host alone would be refused once the list has the new one.
+        old, new = (names_host(wire.encrypted, host) for host, _ in (self.place, self._address))
+        self.has_moved = self._address == self.claimed and (new or not old)
+        if self.has_moved:
+            hello = with_words(hello, MOVED_WORD)
         async with asyncio.timeout(HANDSHAKE_S):
             if self._security.secret is None:
                 wire.send(codec.encode_hello(Kind.HELLO, hello))

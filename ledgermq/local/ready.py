@@ -28,6 +28,7 @@ from ledgermq.remoting.bodies.route import (
     NODE,
     WAITING_FOR,
     KVTable,
+    link_problem,
 )
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
@@ -176,6 +177,8 @@ def _lag(
     state: Mapping[str, str], leader: Mapping[str, str], address: str, connect: Connect
 ) -> str:
     """Return why commits could not rely on a node: it must soon have the committed entries."""
+    if problem := link_problem(state, leader):
+        return f"{problem}: see mqadmin doctor"
     wanted, start_s = int(leader.get(COMMIT_INDEX, 0)), time.monotonic()
     for key, limit_s, problem in (
         (COMMIT_INDEX, _CATCH_UP_S, "is {} entries behind its leader"),

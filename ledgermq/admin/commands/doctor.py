@@ -30,6 +30,7 @@ from ledgermq.remoting.bodies.route import (
     BrokerData,
     ClusterInfo,
     TopicRouteData,
+    link_problem,
     presence,
 )
 from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
@@ -45,7 +46,7 @@ _BEHIND_BYTES = 64 << 20
 _SKEW_MS = 5000
 _SHOWN_USERS = 5
 _MAX_ROUTES = 500
-# A node registers within this time after a start or a change of leader.
+# A node registers and connects within this time after a start or a change of leader.
 _REGISTRATION_S = 2.0
 _SILENT = BrokerStatus()
 _START_BROKER = "mqbroker -c <broker.conf>, or ledgermq start for a local cluster"
@@ -374,6 +375,21 @@ def members(facts: Facts) -> Iterator[Finding]:
             )
 
 
+def links(facts: Facts) -> Iterator[Finding]:
+    """Running members that do not reach each other at their listed addresses."""
+    for broker in facts.groups():
+        name, nodes = broker.broker_name, facts.nodes(broker)
+        for node in nodes.values():
+            if problem := link_problem(node.table, nodes.get(LEADER_ID, _SILENT).table):
+                yield Finding(
+                    f"the group {name} may have no leader after the next restart",
+                    "A node has moved, or the network between two nodes is blocked",
+                    f"{node.node} {problem}",
+                    "Open the port, or correct dLegerPeers and restart the follower. After a change"
+                    " of members, name the new address: mqadmin replacePeer with the same id",
+                )
+
+
 def former_nodes(facts: Facts) -> Iterator[Finding]:
     """Nodes that their group has replaced, and that still run."""
     yield from doctor_former.findings(facts.infos, facts.former, facts.command)
@@ -566,6 +582,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     broker_groups,
     slow_nodes,
     members,
+    links,
     former_nodes,
     group_addresses,
     archives,
@@ -628,7 +645,7 @@ async def doctor(common: CommonOptions, topic: str | None, group: str | None) ->
 
 async def _examine_settled(session: Session, topic: str | None, group: str) -> Facts:
     facts = await _examine(session, topic, group)
-    if not any(_unregistered(facts, broker) for broker in facts.groups()):
+    if not any(links(facts)) and not any(_unregistered(facts, b) for b in facts.groups()):
         return facts
     await asyncio.sleep(_REGISTRATION_S)
     return await _examine(session, topic, group)

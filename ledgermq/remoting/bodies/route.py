@@ -113,6 +113,10 @@ MATCH_INDEXES = "dLegerMatchIndexes"
 LEARNERS = "dLegerLearners"
 # Only at the leader: "n2 at 10.0.0.2:40911, n3 at …", the nodes to which it has no connection now.
 UNREACHABLE = "dLegerUnreachable"
+# The same at any other node.
+UNLINKED = "dLegerUnlinked"
+# Only at the leader: the same for nodes that have moved, while the list has their old addresses.
+MOVED = "dLegerMoved"
 # Only at the leader: "n2 at 10.0.0.2:40911: its fsyncs take …; n3 at …", the connected voters that
 # are slow, silent or behind. The leader can be one of them.
 SLOW = "dLegerSlow"
@@ -184,6 +188,15 @@ def presence(leader: Mapping[str, str]) -> dict[str, bool]:
     voters = {leader[NODE], *match_indexes(leader)} - {*leader.get(LEARNERS, "").split()}
     away = {place.partition(" ")[0] for place in leader.get(UNREACHABLE, "").split(", ")}
     return {node: node not in away and node not in slow_nodes(leader) for node in sorted(voters)}
+
+
+def link_problem(node: Mapping[str, str], leader: Mapping[str, str]) -> str:
+    """Return why a node might not find a running member after the next restart; "" if it would."""
+    if MOVED in node:
+        return f"still lists {node[MOVED]}, which has moved"
+    present, places = presence(leader), node.get(UNLINKED, "").split(", ")
+    missed = [place for place in places if present.get(place.partition(" ")[0])]
+    return f"does not reach {', '.join(missed)}, which its leader reaches" if missed else ""
 
 
 class BrokerMemberGroup(Body):
