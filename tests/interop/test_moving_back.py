@@ -35,8 +35,9 @@ def send(cluster: Cluster) -> None:
                 producer.send(AGAIN, f"{count}-{n}")
             if count > 5:
                 run("mqadmin", "deleteTopic", *where, "-t", AGAIN)
-        for n in range(40):
+        for n in range(30):
             producer.send(TOPIC, f"plain-{n}", keys=f"key-{n}")
+        producer.send_batch(TOPIC, [f"batch-{n}" for n in range(10)])
         producer.send(TOPIC, "level", delay_level=5)
         producer.send(TOPIC, "timer", delay=DELAY_S)
 

@@ -79,6 +79,17 @@ async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:
         ]
 
 
+async def test_follower_that_does_not_reach_the_other(tmp_path: Path, proc: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
+        await group.create_topic("T")
+        first, second = await group.followers()
+        await until(lambda: all(app.log.core.votes for app in group.apps.values()))
+        await first.log._peers._control[second.log.core.self_id].close()
+        show_process(proc, 1, "mqbroker", first.config.listen_port)
+        [(_, trouble)] = await asyncio.to_thread(lambda: [*ready.states()])
+        assert trouble.startswith(f"does not reach {second.log.core.self_id} at ")
+
+
 async def test_a_node_without_a_vote_is_only_alive(tmp_path: Path, proc: Path) -> None:
     async def trouble(*, alive: bool = False) -> str:
         [(_, found)] = await asyncio.to_thread(lambda: [*ready.states(alive=alive)])

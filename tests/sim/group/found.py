@@ -106,4 +106,5 @@ BEFORE_LIMITS = [
 # Add a new seed here.
 FOUND = [
     *BEFORE_LIMITS,
+    Found(0x188, "simulation: the operator chose a node by its log before a power loss"),
 ]

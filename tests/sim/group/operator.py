@@ -129,8 +129,8 @@ class Operator:
             require(is_due, "operator_is_needed", f"{member.name} asks, with {harmed} harmed")
             # The refusal names a learner with a longer log: the flag makes it a voter.
             longest = max([member, *longer], key=_log_end)
-            if longest.running and longest.replica.log.core.bootstraps:
-                continue
+            if not longest.alive or (longest.running and longest.replica.log.core.bootstraps):
+                continue  # only a start shows what a crash has left of a log
             group.tell("operator", f"* restarts {longest.name} with --bootstrap")
             group.operations["bootstraps"] += 1
             for other in group.all:

@@ -276,6 +276,8 @@ class Rules:
     def _check_quorum_holds(self, w: Witness, index: int, core: "RaftCore") -> None:
         """Each voter counts once, with the machine whose store the list names."""
         voters, named = core.group[0], core._s.binding.stores
+        if core.bootstraps:
+            named = {}  # the operator has accepted the connected stores
         written, quorum = w.held.at(index), len(voters) // 2 + 1
         by_id = {
             other.id: other.name

@@ -39,6 +39,16 @@ async def test_a_batch_has_the_sends_of_all_connections_in_order(tmp_path: Path,
         assert (served.app.stats.put.total, served.app.node.pending_count) == (12, 0)
 
 
+async def test_each_request_is_an_append_of_its_own(tmp_path: Path, encoder: str) -> None:
+    async with running("group", tmp_path) as served:
+        client, ledger = served.client(), served.app.log.ledger
+        first = ledger.end_index + 1
+        await client.responses(client.offer(UNKEYED, UNKEYED, TWO, TWO))
+        found = [ledger.header_of(i).channel for i in range(first, ledger.end_index + 1)]
+        # The pure encoder leaves batches to the handlers.
+        assert found == ([0, 0] if encoder == "pure" else [0, 0, 1, 0, 1, 0])
+
+
 @KINDS
 async def test_the_handlers_append_behind_the_open_batch(tmp_path: Path, kind: str) -> None:
     async with running(kind, tmp_path) as served:
