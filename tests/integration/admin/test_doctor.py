@@ -141,6 +141,10 @@ def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts)
             },
             "the node n2 of g is not registered",
         ),
+        (
+            {"statuses": {LEADER: {**UP, "dLegerMoved": "n1 at h:1"}, FOLLOWER: UP}},
+            "the group g may have no leader after the next restart",
+        ),
         ({"infos": {"n1": ClusterInfo()}}, "no broker is registered"),
         (
             {"statuses": {LEADER: {**UP, "commitLogMaxOffset": str(1 << 30)}, FOLLOWER: UP}},
