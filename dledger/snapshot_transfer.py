@@ -9,13 +9,14 @@ from dataclasses import dataclass
 from ledgermq.base.errors import FrameError
 
 from .ids import NodeId
-from .raft.messages import InstallSnapshot, InstallSnapshotReply
+from .raft.messages import InstallSnapshot, InstallSnapshotReply, PushReply
 from .store.begin import Begin
 from .store.snapshots import Snapshot
 
 PIECE_BYTES = 512 << 10
 # More than any group's metadata. A follower refuses a leader that announces more.
 MAX_SNAPSHOT_BYTES = 512 << 20
+_REPEAT_MS = 1000
 
 
 @dataclass(slots=True)
@@ -27,6 +28,9 @@ class SnapshotSender:
     session: int
     begin: Begin
     snapshot: Snapshot
+    # Where the last piece that was sent starts, and when it was sent.
+    offset: int = 0
+    sent_ms: int = 0
 
     def piece(self, offset: int) -> tuple[InstallSnapshot, bytes]:
         """Return the message for the piece that starts at `offset`, and the piece."""
@@ -49,7 +53,13 @@ class SnapshotSender:
     def follows(self, reply: InstallSnapshotReply) -> bool:
         """Return whether `reply` requests another piece of this snapshot."""
         same = (reply.term, reply.session) == (self.term, self.session)
-        return same and 0 < reply.received_bytes < len(self.snapshot.payload)
+        return same and self.offset < reply.received_bytes < len(self.snapshot.payload)
+
+    def is_stuck(self, reply: PushReply, now_ms: int) -> bool:
+        """Return whether a request was lost: the follower refuses a probe long after a piece."""
+        same = (reply.term, reply.session) == (self.term, self.session)
+        has_more = self.offset + PIECE_BYTES < len(self.snapshot.payload)
+        return same and has_more and not reply.success and now_ms - self.sent_ms >= _REPEAT_MS
 
 
 class SnapshotReceiver:
