@@ -82,6 +82,7 @@ class Peers:
         host: Host,
         security: PeerSecurity = NO_DEMANDS,
         features: tuple[str, ...] = (),
+        place: tuple[str, int] = ("0.0.0.0", 0),
     ) -> None:
         self._security = security
         self._core = core
@@ -90,8 +91,8 @@ class Peers:
         self._everyone = members.members
         self._callbacks = callbacks
         self.clocks = Clocks(host, self_id, len(members.group[0]) // 2 + 1)
-        self._place = members.members[self_id][:2]
-        # The peers that have found this node only at that address, by their last greetings.
+        self._place = place
+        # The peers that have found this node only at its own address, by their last greetings.
         self._finders: dict[NodeId, bool] = {}
         features = (*features, *place_words(*self._place))
         self._hello = Hello(

@@ -294,7 +294,11 @@ class Node(BrokerNode):
         self.pending.place(record, on_done)
 
     def _append_offsets(self, ops: list[OffsetsPut], on_done: OnDone) -> None:
-        self.pending.place_all([*map(self.records.internal, ops)], on_done)
+        records = [*map(self.records.internal, ops)]
+        if refusal := self._first_misfit(records):
+            on_done(refusal)
+        else:
+            self.pending.place_all(records, on_done)
 
     def forget_before(self, index: int) -> None:
         """Have every replica remove its entries before `index`."""

@@ -266,7 +266,7 @@ async def test_offsets_refused_by_full_disk_are_retried(
     async with Brokers(tmp_path, offset_flush_interval_ms=20) as group:
         app = await with_group(group)
         refused = 0
-        append_op = app.node._append_op
+        append_op = app.node._append_offsets
 
         def refuse(op: Any, on_done: Any) -> None:
             nonlocal refused
