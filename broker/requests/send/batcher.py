@@ -15,7 +15,6 @@ from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import OpenBatch
-from ledgermq.dledger.rpc.codec import MAX_RECORD_BYTES
 from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, response
@@ -93,8 +92,7 @@ class SendBatcher(OpenBatch):
             tail,
             node.records.store_ms(),
             max_body=self._config.max_message_size,
-            # The encoder marks each batch as one append, so it must fit a frame with its headers.
-            max_record=min(node.records.always_fits_bytes, MAX_RECORD_BYTES // 2),
+            max_record=node.records.always_fits_bytes,
             max_senders=room[0],
             max_size=room[1],
             senders_wait=node.senders_may_skip_waiting,
