@@ -157,8 +157,9 @@ class QueueModes(LeaderTask):
 
     def _awaits_locks(self, group: str, *, of_pollers: bool = True) -> bool:
         """Whether a member may still rely on a queue that the previous leader gave it."""
+        of_others = group in self._draining_ms or not self._locks.knows_all(mono_ms())
         return mono_ms() - self._leads_ms < RELOCK_MS and any(
-            member.joined_ms < self._leads_ms and (of_pollers or not member.polls)
+            member.joined_ms < self._leads_ms and (of_pollers if member.polls else of_others)
             for member in self._clients.pulling_members(group)
         )
 

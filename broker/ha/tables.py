@@ -67,7 +67,7 @@ def offsets_of(table: ConsumerOffsetTable, delays: DelayOffsetTable) -> FlatOffs
         (SCHEDULE_GROUP, SCHEDULE_TOPIC, level - 1): offset
         for level, offset in delays.offset_table.items()
     }
-    return progress | from_table(table.offset_table)
+    return progress | from_table(table.offset_table) | from_table(table.lmq_rows or {})
 
 
 def ahead_of(offsets: FlatOffsets, committed: FlatOffsets) -> FlatOffsets:
@@ -116,7 +116,8 @@ async def ask(client: RemotingClient, address: str, code: RequestCode, table: ty
     Raises:
         LedgerMQError: it did not answer, or refused.
     """
-    reply = await client.request(address, request(code), _TIMEOUT_MS)
+    ext = {"lmqRows": "true"} if table is ConsumerOffsetTable else {}
+    reply = await client.request(address, request(code, ext), _TIMEOUT_MS)
     if reply.code != ResponseCode.SUCCESS:
         raise PeerError(reply.code, f"{address} refuses request {code}: {reply.remark}")
     return table.decode(reply.body)

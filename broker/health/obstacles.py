@@ -71,7 +71,9 @@ class Obstacles:
         lasts = found is not None and found.last_ms - found.first_ms >= CONFIRM * now.round_ms
         return found.remark if found and lasts else ""
 
-    async def of(self, group: str, queues: Iterable[QueueFacts]) -> dict[tuple[str, int], Obstacle]:
+    async def of(
+        self, group: str, queues: Iterable[QueueFacts], members: list[str]
+    ) -> dict[tuple[str, int], Obstacle]:
         """Return the obstacles of stalled queues, by their places."""
         found, cuts = {}, {}
         disk = f"{self._gauge.used_ratio:.0%} of the disk is used" if self._gauge.is_full else ""
@@ -86,7 +88,11 @@ class Obstacles:
             cut = cuts[topic] if is_at_cut else ""
             waits = self._filters.is_waiting(GroupQueue(group, *queue.place), queue.head)
             found[queue.place] = Obstacle(
-                self._denial(group, topic), cut, self._locks.holder(group, key), disk, waits
+                self._denial(group, topic),
+                cut,
+                self._locks.holder(group, key, members),
+                disk,
+                waits,
             )
         return found
 

@@ -137,8 +137,8 @@ class Layouts:
             self.switching.remove(topic)
 
     def knows_all_locks(self) -> bool:
-        """Whether this node has led for so long that all ordered consumers have locked here."""
-        return self._leads_ms is not None and mono_ms() - self._leads_ms >= RELOCK_MS
+        """Whether this node leads, and knows the locks of all ordered consumers."""
+        return self._locks.knows_all(mono_ms())
 
     # --- consumers ----------------------------------------------------------------------------
 
@@ -191,9 +191,8 @@ class Layouts:
         )
         if members is None or members.consume_type == "CONSUME_POP" or not self.knows_all_locks():
             return False
-        self._locks.drop_expired(group, topic, mono_ms())
         is_marked = settings is not None and settings.consume_message_orderly
-        return not is_marked and not self._locks.groups(topic).get(group)
+        return not is_marked and not self._locks.is_ordered(group, topic, mono_ms())
 
     async def _record_unordered(self, topic: str, group: str) -> None:
         """A lock that arrives meanwhile waits for this, and then records the order again."""

@@ -17,7 +17,7 @@ from ledgermq.base.errors import shortened
 from ledgermq.broker.state import config_json
 from ledgermq.broker.state.config_json import BrokenJsonError, broken_row
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.offset_keys import FlatOffsets, flat, nested, to_table
+from ledgermq.broker.state.offset_keys import HIDDEN, SHOWN, FlatOffsets, flat, nested, to_table
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.row_journal import RowJournal
 from ledgermq.broker.state.stale_marks import MarkRow
@@ -378,16 +378,18 @@ def _groups(data: bytes, tree: Tree) -> Content[dict[str, SubscriptionGroupConfi
 
 def _offsets(data: bytes, tree: Tree) -> Content[Offsets]:
     table, version = _table(data, tree, "offsetTable")
+    hidden = _table(data, tree, "lmqRows")[0] if "lmqRows" in tree else {}
     offsets: Offsets = {}
-    for key, row in table.items():
-        topic, at, group = key.partition("@")
-        if not at:
-            raise broken_row(data, key, "no topic@group")
-        queues = _numbers(data, key, row, dict[int, int])
-        # Upstream's -1 means that the group has not read yet.
-        known = {queue: offset for queue, offset in queues.items() if offset >= 0}
-        if known:
-            offsets.setdefault(group, {})[topic] = known
+    # Hidden rows among the offsets are outdated: an older release has copied them from a journal.
+    for ids, rows in (SHOWN, table), (HIDDEN, hidden):
+        for key, row in rows.items():
+            topic, at, group = key.partition("@")
+            if not at:
+                raise broken_row(data, key, "no topic@group")
+            queues = _numbers(data, key, row, dict[int, int])
+            # Upstream's -1 means that the group has not read yet.
+            if known := {n: offset for n, offset in queues.items() if offset >= 0 and n in ids}:
+                offsets.setdefault(group, {}).setdefault(topic, {}).update(known)
     return offsets, version, {}
 
 

@@ -28,6 +28,7 @@ from ledgermq.remoting.bodies.registration import (
 from ledgermq.remoting.names import SCHEDULE_GROUP, SCHEDULE_TOPIC
 
 from .metadata_format import PARTS, Op, decode_op, decode_rows, encode_rows
+from .offset_keys import SHOWN, only
 from .parts.base import SLICE, Change, Entry, MetadataError, Offsets, State
 from .parts.groups import OffsetsPut
 from .parts.topics import TimedTopicPut, TopicCreate, TopicPut
@@ -72,7 +73,7 @@ class Metadata(State):
 
     def offsets_of(self, group: str) -> dict[str, dict[int, int]]:
         """Topic -> queue id -> next offset of one group; a copy."""
-        return {topic: dict(queues) for topic, queues in self.offsets.get(group, {}).items()}
+        return dict(only(SHOWN, self.offsets.get(group, {}).items()))
 
     def delay_offsets(self) -> dict[int, int]:
         """Delay level -> offset of its first undelivered message, as in delayOffset.json."""
@@ -80,7 +81,7 @@ class Metadata(State):
         return {
             queue_id + 1: offset
             for queue_id, offset in offsets.items()
-            if queue_id != LOG_POSITION_ID
+            if queue_id < LOG_POSITION_ID
         }
 
     # --- applying -----------------------------------------------------------------------------
@@ -207,7 +208,7 @@ class Metadata(State):
         )
 
     def offset_table(self) -> ConsumerOffsetTable:
-        """The offsets, as in consumerOffset.json; the queues of a topic must not be modified."""
+        """The offsets with the hidden rows; the queues of a topic must not be modified."""
         return ConsumerOffsetTable(
             offset_table=dict(self.offset_rows()), data_version=self.version_of(self.offset_version)
         )

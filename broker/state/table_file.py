@@ -15,6 +15,7 @@ from ledgermq.remoting.bodies.group import ConsumerOffsetTable
 
 from . import config_json
 from .metadata import Metadata
+from .offset_keys import HIDDEN, SHOWN, only
 
 
 class TableFile:
@@ -127,8 +128,10 @@ def metadata_files(
         return TableFile(folder / name, disk, threads, version=version, table=table)
 
     def offset_table() -> ConsumerOffsetTable:
-        rows: Any = m.offset_rows()  # `pretty` reads them one by one
-        return ConsumerOffsetTable(offset_table=rows, data_version=m.version_of(m.offset_version))
+        rows: Any = only(SHOWN, m.offset_rows())  # `pretty` reads them one by one
+        hidden: Any = only(HIDDEN, m.offset_rows())
+        version = m.version_of(m.offset_version)
+        return ConsumerOffsetTable(offset_table=rows, lmq_rows=hidden, data_version=version)
 
     return MetadataFiles(
         file("topics.json", lambda: m.topic_version, m.topic_table),

@@ -100,6 +100,11 @@ PARKING_USED: Final = (POP_GROUP, POP_TOPIC, REQUEST_MODE_ID + 5)
 SUBSCRIBED_ID, OPENED_ID = REQUEST_MODE_ID + 6, REQUEST_MODE_ID + 7
 FILTER_COUNT_ID: Final = REQUEST_MODE_ID + 8
 SKIPPED_IDS: Final = (REQUEST_MODE_ID + 9, REQUEST_MODE_ID + 10)
+# See `lock_rows.py`: the term of the last leader that has stored locks, and the lock of queue 0.
+LOCKS_TERM: Final = (POP_GROUP, POP_TOPIC, 2 * LOG_POSITION_ID - 1)
+FIRST_LOCK_ID: Final = 2 * LOG_POSITION_ID
+# The rows from this id on are not among the offsets of request 43 and of consumerOffset.json.
+FIRST_HIDDEN_ID: Final = SUBSCRIBED_ID
 _SYSTEM_GROUPS = (
     TOOLS_GROUP,
     "FILTERSRV_CONSUMER",

@@ -1,5 +1,6 @@
 """Layout changes of topics; see `broker/layout/`."""
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
@@ -116,20 +117,21 @@ def _ordered_groups(broker: RequestContext, topic: TopicConfig) -> set[str]:
     name, layout, settings = topic.topic_name, layouts.layout_of(topic), broker.metadata.groups
     readers = {*broker.clients.groups_of_topic(name), *broker.metadata.groups_with_offsets(name)}
     return {
-        *(group for group, is_ordered in broker.locks.groups(name).items() if is_ordered),
+        *(g for g in broker.locks.groups(name) if broker.locks.is_ordered(g, name, mono_ms())),
         *(group for group in layout.passed if group in settings and group not in layout.presumed),
         *(g for g in readers if g in settings and settings[g].consume_message_orderly),
     }
 
 
 def _presumed_groups(broker: RequestContext, topic: str) -> set[str]:
-    """Return the consumer groups that may hold locks of the previous leader."""
+    """Return the consumer groups that may hold unstored locks of the previous leader."""
     if broker.layouts.knows_all_locks():
         return set()
     return {
         name
-        for name in set(broker.clients.groups_of_topic(topic)) - broker.locks.groups(topic).keys()
-        if (group := broker.clients.consumer_group(name))
+        for name in broker.clients.groups_of_topic(topic)
+        if broker.locks.is_ordered(name, topic, mono_ms()) is None
+        and (group := broker.clients.consumer_group(name))
         and (group.consume_type, group.message_model) == ("CONSUME_PASSIVELY", "CLUSTERING")
     }
 

@@ -9,6 +9,7 @@ from ledgermq.broker.delivery.latest import subscribed_ms
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.offset_keys import FOR_SLAVES, SHOWN, only
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.remoting.bodies.group import DelayOffsetTable
 from ledgermq.remoting.bodies.route import OWN_LANGUAGE
@@ -168,7 +169,10 @@ async def all_offsets(
     async with connection.limits.building:
         table = broker.node.empty_offset_table()
         if not connection.closed:
-            table.offset_table = dict(await budget.gather(broker.node.offset_rows()))
+            rows = await budget.gather(broker.node.offset_rows())
+            table.offset_table = dict(await budget.gather(only(SHOWN, rows)))
+            if command.field("lmqRows"):
+                table.lmq_rows = dict(await budget.gather(only(FOR_SLAVES, rows)))
         body = await budget.join(table.encode_parts(standard=command.reads_standard_json))
     return response(ResponseCode.SUCCESS, body=body)
 

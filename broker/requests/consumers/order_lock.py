@@ -1,14 +1,15 @@
 """Locks on queues for orderly consumption. One client at a time holds a queue of a group.
 
-The locks are only in the leader's memory, as upstream keeps them: after a change of leader the
-consumers lock again within 20 s. Source: RebalanceLockManager of RocketMQ. Divergences: the lock of
-a client that has left the group ends after 5 s instead of 60 s. And ledgermq's ordered consumers
-name the queues that they do not hold yet, so that a new leader can let the holders lock first.
+Source: RebalanceLockManager of RocketMQ. Divergences: an ordered lock survives a failover and a
+restart, and the lock of a client that has left the group ends after 5 s instead of 60 s. And
+ledgermq's ordered consumers name the queues that they do not hold yet, so that the holders can lock
+first after a leader that has not stored its locks.
 """
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.interfaces import not_leader
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
@@ -24,8 +25,11 @@ def lock(broker: RequestContext, connection: Connection, command: RemotingComman
     body = _body(command)
     if new := _unrecorded(broker, body):
         return _record_and_lock(broker, connection, body, new)
-    held = _with_notes(broker, body, _lock(broker, body))
-    return connection.answer(lambda: held)
+    held = _lock(broker, body)
+    if not body.unordered and broker.locks.uncommitted(body.consumer_group, held):
+        return _commit(broker, connection, body, held)
+    answer = _with_notes(broker, body, held)
+    return connection.answer(lambda: answer)
 
 
 def remembering_locks(broker: RequestContext, gated: Handler) -> Handler:
@@ -51,7 +55,7 @@ def _unrecorded(broker: RequestContext, body: LockBatchBody) -> list[str]:
     settings = broker.metadata.groups.get(group)
     if settings and settings.consume_message_orderly:
         return []
-    return [topic for topic in new if not broker.locks.groups(topic).get(group)]
+    return [topic for topic in new if not broker.locks.is_ordered(group, topic, mono_ms())]
 
 
 async def _record_and_lock(
@@ -60,8 +64,25 @@ async def _record_and_lock(
     """Lock once the layouts of these topics say whether the consumer group must wait at cuts."""
     for topic in topics:
         await broker.layouts.record(body.consumer_group, topic, ordered=not body.unordered)
-    held = _with_notes(broker, body, _lock(broker, body))
-    return await connection.answer_parts(held.encode_parts())
+    return await _commit(broker, connection, body, _lock(broker, body))
+
+
+async def _commit(
+    broker: RequestContext, connection: Connection, body: LockBatchBody, held: list[MessageQueue]
+) -> RemotingCommand:
+    """Respond once the grants are stored. With a full disk, consumers must still go on."""
+
+    def lacks_room(error: PeerError) -> bool:
+        is_refused = error.code == ResponseCode.SERVICE_NOT_AVAILABLE or not broker.config.in_group
+        return broker.node.takes_appends and (is_refused or broker.engine.gauge.is_full)
+
+    group, locks = body.consumer_group, broker.locks
+    await locks.commit(group, held, mono_ms(), lacks_room)
+    if not broker.node.ready:
+        raise not_leader()
+    later = locks.uncommitted(group, held)  # unlocked and granted again meanwhile
+    held = [q for q in held if locks.holder(group, q) == body.client_id and q not in later]
+    return await connection.answer_parts(_with_notes(broker, body, held).encode_parts())
 
 
 def _with_notes(
@@ -92,7 +113,7 @@ def unlock(
     """Release locks; some clients send it one-way."""
     body = _body(command)
     for note in body.lmq_finished or ():
-        if broker.locks.holder(body.consumer_group, note.queue) == body.client_id:
+        if broker.locks.holder(body.consumer_group, note.queue, [body.client_id]) == body.client_id:
             broker.finished.put((body.consumer_group, note.queue.topic, note.queue.queue_id), note)
     for one in body.mq_set:
         queue = GroupQueue(body.consumer_group, one.topic, one.queue_id)

@@ -96,7 +96,7 @@ def _delete(state: State, op: TopicDelete) -> Change | None:
         return None
     del state.created_at[name]
     state.expiry.topics.pop(name, None)
-    groups = state.groups_with_offsets(name)
+    groups = sorted(group for group, topics in state.offsets.items() if name in topics)
     if isinstance(op, MarkingTopicDelete):
         state.stale_marks.mark(name, [*op.holders, *map(Holder, groups)])
     elif name in state.stale_marks.topics:  # at a slave that was a master

@@ -143,10 +143,12 @@ class ConsumerOffsetTable(Body):
         offset_table: "topic@group" -> queue id -> next offset to read.
         for_master: ledgermq, from a slave: those that clients committed at it while its master was
             away.
+        lmq_rows: ledgermq: other state of these groups, which is no offset.
     """
 
     offset_table: dict[str, dict[int, int]] = {}
     for_master: dict[str, dict[int, int]] | None = None
+    lmq_rows: dict[str, dict[int, int]] | None = None
     data_version: DataVersion = msgspec.field(default_factory=DataVersion)
 
 

@@ -17,7 +17,12 @@ pytestmark = pytest.mark.thorough
 
 @pytest.mark.parametrize("joins", ["before", "after"])
 @pytest.mark.parametrize("is_killed", [False, True], ids=["transfer", "crash"])
-async def test_a_handler_keeps_its_queue_at_a_new_leader(tmp_path, monkeypatch, is_killed, joins):
+@pytest.mark.parametrize("is_stored", [False, True], ids=["older leader", "stored"])
+async def test_a_handler_keeps_its_queue_at_a_new_leader(
+    tmp_path, monkeypatch, is_killed, joins, is_stored
+):
+    if not is_stored:
+        monkeypatch.setattr(order_locks.OrderLocks, "_put", lambda *_: False)
     monkeypatch.setattr(order_locks, "RECLAIM_MS", 600_000)
     first, second, go_on = [], [], asyncio.Event()
     ask, cut_off, responses = QueueLocks._ask, set(), []
@@ -67,7 +72,8 @@ async def test_a_handler_keeps_its_queue_at_a_new_leader(tmp_path, monkeypatch, 
                 await until(lambda: {locks.holder("CG", q) for q in queues} == {holder})
                 async with Consumer("NEW", "T", where, **options) as new:
                     await until(lambda: sum(q.topic == "T" for q in new._member.assignments) == 2)
-                monkeypatch.setattr(order_locks, "RECLAIM_MS", 0)
+                if not is_stored:
+                    monkeypatch.setattr(order_locks, "RECLAIM_MS", 0)
                 go_on.set()
                 await until(lambda: second)
         await asyncio.gather(*running)

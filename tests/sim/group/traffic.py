@@ -16,6 +16,7 @@ from .client import Client
 from .consumer import Consumer
 from .intruder import create_users, intrude
 from .key_traffic import KeyTraffic
+from .locker import Locker, has_locks
 from .marks import EXPECTED_SENDS
 from .outliver import Outliver
 from .producer import QUEUES, Producer
@@ -76,6 +77,8 @@ class Traffic:
         self._spawn(Administrator(self._group, self._rng).run())
         self._spawn(Outliver(self._group).run())
         self._spawn(self._send_heartbeats())
+        if has_locks(self._group.seed):
+            self._spawn(Locker(self._group, pulled).run())
         if has_retries(self._group.seed):
             self._spawn(Retrier(self._group).run())
         for task in self._keys.tasks() if self._keys else ():

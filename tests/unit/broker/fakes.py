@@ -20,6 +20,7 @@ from ledgermq.broker.log.pending_appends import PendingAppends
 from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.finished_notes import FinishedNotes
+from ledgermq.broker.state.lock_rows import LockRows
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
@@ -251,7 +252,9 @@ class Bench:
         others = OtherGroups(BROKER, None, None)
         defaults = {
             "finished": FinishedNotes(),
-            "layouts": Layouts(self.node, BROKER, ClientTable(), OrderLocks(), others),
+            "layouts": Layouts(
+                self.node, BROKER, ClientTable(), OrderLocks(LockRows(self.node)), others
+            ),
             "config": BROKER,
             "metadata": self.metadata,
             "node": self.node,
@@ -266,7 +269,9 @@ class Bench:
         }
         broker = SimpleNamespace(**defaults | parts)
         broker.backlogs = Backlogs(self.node, broker.reader, broker.clients, broker.popped)
-        broker.modes = QueueModes(BROKER, self.node, broker.clients, OrderLocks(), broker.popped)
+        broker.modes = QueueModes(
+            BROKER, self.node, broker.clients, OrderLocks(LockRows(self.node)), broker.popped
+        )
         add_handlers(self.registry, module, broker)
 
     async def call(

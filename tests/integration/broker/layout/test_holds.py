@@ -11,7 +11,7 @@ import pytest
 from ledgermq import Consumer
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.tls.settings import TlsSettings
-from ledgermq.broker.layout import progress, service, topic_keeper
+from ledgermq.broker.layout import progress, topic_keeper
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import order_locks
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
@@ -190,7 +190,7 @@ async def test_a_follower_that_is_behind_holds_after_a_lock(tmp_path: Path, monk
 async def test_a_new_leader_presumes_order_until_it_knows_all_locks(
     tmp_path: Path, monkeypatch
 ) -> None:
-    monkeypatch.setattr(service, "RELOCK_MS", 600_000)
+    monkeypatch.setattr(order_locks.OrderLocks, "knows_all", lambda *_: False)
     async with pair(tmp_path) as both:
         for group, model in (
             ("CG", "CLUSTERING"),
@@ -202,7 +202,7 @@ async def test_a_new_leader_presumes_order_until_it_knows_all_locks(
         assert await both.pulled("A") == await both.pulled("A", consumer_group="Plain") == [b"old"]
         assert await both.pulled("A", consumer_group="All") == [b"old", b"new"]
         await both.lock("A")
-        monkeypatch.setattr(service, "RELOCK_MS", 0)
+        monkeypatch.setattr(order_locks.OrderLocks, "knows_all", lambda *_: True)
         assert await both.released("A", 1, consumer_group="Plain") == [b"new"]
         assert await both.pulled("A", 1) == []
 
@@ -436,7 +436,9 @@ async def test_a_group_that_is_no_longer_ordered_stops_waiting(tmp_path: Path) -
         await spread(both)
         await both.lock("A", unordered=True)  # beside an ordered member
         assert await both.pulled("A", 1) == []
-        (await both.a.leader()).requests.locks.clear()
+        locks = (await both.a.leader()).requests.locks
+        for queue in (MessageQueue(topic="T", queue_id=n) for n in range(2)):
+            locks.unlock("CG", locks.holder("CG", queue), [queue])
         await both.lock("A", unordered=True)
         assert await both.pulled("A", 1) == [b"new"]
         await both.lock("A")
@@ -446,7 +448,6 @@ async def test_a_group_that_is_no_longer_ordered_stops_waiting(tmp_path: Path) -
 async def test_a_group_whose_members_no_longer_lock_stops_waiting(
     tmp_path: Path, monkeypatch
 ) -> None:
-    monkeypatch.setattr(service, "RELOCK_MS", 0)
     monkeypatch.setattr(topic_keeper, "UNLOCKED_MS", 0)
     async with pair(tmp_path) as both:
         await both.lock("A")
@@ -456,7 +457,7 @@ async def test_a_group_whose_members_no_longer_lock_stops_waiting(
         with monkeypatch.context() as patch:  # the ordered consumer was killed
             patch.setattr(order_locks, "_is_expired", lambda _lock, _now_ms: True)
             assert await both.released("A", 1) == [b"new"]
-        assert await waits_for(both, "A") == []
+            assert await waits_for(both, "A") == []
         await both.lock("A")
         assert await both.pulled("A", 1) == []
 

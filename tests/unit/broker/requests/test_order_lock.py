@@ -3,11 +3,13 @@
 import pytest
 
 from ledgermq.broker.requests.consumers import order_lock
-from ledgermq.broker.state import order_locks
+from ledgermq.broker.state.lock_rows import LockRows, holder_of
 from ledgermq.broker.state.order_locks import GONE_MS, LOCK_LIVE_MS, RECLAIM_MS, OrderLocks
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
+from ledgermq.remoting.names import POP_TOPIC
+from tests.support import until
 from tests.unit.broker.fakes import Bench, topic
 
 
@@ -15,18 +17,22 @@ def queue(queue_id: int, name: str = "T") -> MessageQueue:
     return MessageQueue(topic=name, broker_name="RaftNode00", queue_id=queue_id)
 
 
+def new_locks() -> OrderLocks:
+    return OrderLocks(LockRows(Bench().node))
+
+
 # --- the locks --------------------------------------------------------------------------------
 
 
 def test_one_client_of_a_group_holds_a_queue() -> None:
-    locks = OrderLocks()
+    locks = new_locks()
     assert locks.lock("g", "a", [queue(0), queue(1)], 0) == [queue(0), queue(1)]
     assert locks.lock("g", "b", [queue(0), queue(1)], 1) == []
     assert locks.lock("h", "b", [queue(0)], 1) == [queue(0)], "another group has its own locks"
 
 
 def test_lock_expires_60_s_after_its_renewal() -> None:
-    locks = OrderLocks()
+    locks = new_locks()
     locks.lock("g", "a", [queue(0)], 0)
     assert locks.lock("g", "a", [queue(0)], 50_000) == [queue(0)]
     assert locks.lock("g", "b", [queue(0)], 50_000 + LOCK_LIVE_MS) == []
@@ -35,7 +41,7 @@ def test_lock_expires_60_s_after_its_renewal() -> None:
 
 
 def test_lock_of_a_client_that_stays_away_ends() -> None:
-    locks = OrderLocks()
+    locks = new_locks()
     locks.lock("g", "a", [queue(0)], 0, ["a"])
     assert locks.lock("g", "b", [queue(0)], 1, ["b"]) == []
     assert locks.lock("g", "b", [queue(0)], GONE_MS, ["b"]) == []
@@ -45,7 +51,7 @@ def test_lock_of_a_client_that_stays_away_ends() -> None:
 
 
 def test_only_the_holder_unlocks() -> None:
-    locks = OrderLocks()
+    locks = new_locks()
     locks.lock("g", "a", [queue(0)], 0)
     locks.unlock("g", "b", [queue(0), queue(1)])
     assert locks.lock("g", "b", [queue(0)], 1) == []
@@ -53,22 +59,38 @@ def test_only_the_holder_unlocks() -> None:
     assert locks.lock("g", "b", [queue(0)], 1) == [queue(0)]
 
 
-def test_clear_releases_all_locks() -> None:
-    locks = OrderLocks()
-    locks.lock("g", "a", [queue(0)], 0)
-    locks.clear()
-    assert locks.lock("g", "b", [queue(0)], 1) == [queue(0)]
+def inherited() -> OrderLocks:
+    """Return the locks of a leader since time 0, whose predecessor gave queue 0 to "a"."""
+    node = Bench().node
+    for name in ("T", POP_TOPIC):
+        node.write(TopicPut(topic(name, 2)))
+    (rows := LockRows(node)).put("g", "T", 0, holder_of("a"))
+    rows.put_term(is_complete=True)
+    (locks := OrderLocks(rows)).take_over(["g"], 0)
+    return locks
 
 
-def test_expired_locks_are_removed_when_there_are_too_many(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(order_locks, "SWEEP_AT", 1)
-    locks = OrderLocks()
-    locks.lock("g", "a", [queue(0)], 0)
-    locks.lock("h", "a", [queue(0)], LOCK_LIVE_MS)
-    locks.lock("i", "a", [queue(0)], LOCK_LIVE_MS + 1)
-    assert sorted(group for group, _ in locks._locks) == ["h", "i"]
+@pytest.mark.parametrize(("members", "free_ms"), [("b", 30_000), ("ab", 60_001)])
+async def test_an_inherited_lock_ends_without_renewals(members: str, free_ms: int) -> None:
+    locks = inherited()
+    for now_ms in (0, free_ms - 1):
+        assert locks.lock("g", "b", [queue(0)], now_ms, list(members)) == []
+    assert locks.lock("g", "b", [queue(0)], free_ms, list(members)) == [queue(0)]
+
+
+async def test_no_later_leader_revives_an_expired_lock() -> None:
+    locks = inherited()
+    locks.expire(LOCK_LIVE_MS + 1)
+    await until(lambda: ("g", "T") in locks._locks)
+    locks.take_over(["g"], 0)
+    assert locks.holder("g", queue(0)) == ""
+
+
+async def test_expired_locks_are_forgotten() -> None:
+    locks = inherited()
+    locks.lock("h", "a", [queue(0)], 3_600_000)
+    locks.expire(3_600_000)
+    await until(lambda: list(locks._locks) == [("h", "T")])
 
 
 # --- the requests -----------------------------------------------------------------------------
@@ -77,7 +99,7 @@ def test_expired_locks_are_removed_when_there_are_too_many(
 @pytest.fixture
 def bench() -> Bench:
     bench = Bench()
-    bench.serve(order_lock, locks=OrderLocks())
+    bench.serve(order_lock, locks=new_locks())
     bench.node.write(TopicPut(topic("T", 2)))
     return bench
 
@@ -102,7 +124,8 @@ async def test_lock_and_unlock(bench: Bench) -> None:
     [("g", RECLAIM_MS - 1, [0]), ("g", RECLAIM_MS, [0, 1]), ("new", 0, [0, 1])],
 )
 async def test_a_new_leader_lets_holders_lock_first(monkeypatch, group, led_ms, granted) -> None:
-    bench, locks = Bench(), OrderLocks()
+    bench = Bench()
+    locks = OrderLocks(LockRows(bench.node))
     bench.serve(order_lock, locks=locks)
     bench.node.write(TopicPut(topic("T", 2)))
     locks.take_over(["g"], 1000)

@@ -1,0 +1,78 @@
+"""Stores the holders of ordered locks as hidden rows among the consumer offsets.
+
+Older releases keep such rows, but do not update them. So each leader also stores its term, and the
+rows count only if the previous leader has done so.
+"""
+
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from .offset_keys import FlatOffsets
+from .topics import FIRST_LOCK_ID, LOCKS_TERM
+
+if TYPE_CHECKING:
+    from ledgermq.broker.log.node import BrokerNode
+
+
+def holder_of(client_id: str) -> int:
+    """Return a positive hash that every JSON reader keeps exact."""
+    return int.from_bytes(blake2b(client_id.encode(), digest_size=6).digest()) + 1
+
+
+class LockRows:
+    """The stored holder of each queue; 0 is none. Changes join the next write of offsets.
+
+    `terms` returns the terms of the previous leader and of this one.
+    """
+
+    def __init__(
+        self, node: "BrokerNode", terms: Callable[[], tuple[int, int]] = lambda: (0, 0)
+    ) -> None:
+        self._terms = terms
+        self._node = node
+
+    @property
+    def is_used(self) -> bool:
+        """Whether any leader has stored a lock."""
+        return self._node.query_offset(*LOCKS_TERM) is not None
+
+    def take_over(self) -> bool:
+        """Remove outdated rows; return whether the previous leader has stored all locks."""
+        term, is_complete = divmod(self._node.query_offset(*LOCKS_TERM) or 0, 2)
+        if term == self._terms()[0]:
+            return bool(is_complete)
+        for group, topic in self.places():
+            for queue_id in self.holders(group, topic):
+                self.put(group, topic, queue_id, 0)
+        return False
+
+    def put_term(self, *, is_complete: bool) -> None:
+        """Write at once that this leader updates the rows, and whether it knows all locks."""
+        value = 2 * self._terms()[1] + is_complete
+        if self._node.query_offset(*LOCKS_TERM) != value:
+            self._node.commit_offset(*LOCKS_TERM, value)
+            self._node.flush_offsets()
+
+    def places(self) -> list[tuple[str, str]]:
+        """Return the consumer groups and topics that may have rows."""
+        offsets = self._node.metadata.offsets if self.is_used else {}
+        return [(group, topic) for group, topics in offsets.items() for topic in topics]
+
+    def holders(self, group: str, topic: str) -> dict[int, int]:
+        """Return the holders by queue id."""
+        rows = self._node.query_offsets(group, topic).items()
+        return {n - FIRST_LOCK_ID: holder for n, holder in rows if n >= FIRST_LOCK_ID and holder}
+
+    def put(self, group: str, topic: str, queue_id: int, holder: int) -> bool:
+        """Set a holder; return whether that is a change."""
+        key = group, topic, FIRST_LOCK_ID + queue_id
+        if is_changed := holder != (self._node.query_offset(*key) or 0):
+            self._node.commit_offset(*key, holder)
+        return is_changed
+
+    async def commit(self, group: str, queues: list[tuple[str, int]]) -> None:
+        """Return when no failover can undo the changes of these queues."""
+        keys = [LOCKS_TERM, *((group, topic, FIRST_LOCK_ID + n) for topic, n in queues)]
+        rows: FlatOffsets = {key: self._node.query_offset(*key) or 0 for key in keys}
+        await self._node.put_offsets(rows)
