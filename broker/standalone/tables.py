@@ -22,6 +22,7 @@ from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.row_journal import RowJournal
 from ledgermq.broker.state.stale_marks import MarkRow
 from ledgermq.broker.state.table_file import TableFile, metadata_files
+from ledgermq.broker.state.topics import LOCKS_TERM
 from ledgermq.dledger.disk import Disk, read_file
 from ledgermq.dledger.errors import CallerError, DiskFullError
 from ledgermq.dledger.store.segments import translated_error, translated_errors
@@ -303,6 +304,15 @@ class Tables:
         # Without those of topics that were deleted meanwhile.
         known = {key: offset for key, offset in offsets.items() if key[1] in m.topics}
         await self._new_offsets.add(m.version_of(m.offset_version), nested(known))
+
+    async def outdate_offsets(self) -> None:
+        """Make the next program save even unchanged offsets; an older one then drops the locks."""
+        m = self._metadata
+        if m.offset(*LOCKS_TERM) is not None:
+            if not self._files.offsets.size:  # the journal counts only with a file of this run
+                self._files.offsets.saved = None
+                await self.save_offsets()
+            await self._new_offsets.add(m.version_of(m.offset_version + 1), {})
 
     async def note_deleted(self, name: str, pos: int) -> None:
         """Save that records of the topic before `pos` belong to a deleted one.

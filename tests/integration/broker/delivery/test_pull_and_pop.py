@@ -234,7 +234,10 @@ async def test_pulls_skip_what_pops_by_key_have_finished_until_a_reset(tmp_path)
         await held
 
 
-async def test_a_new_leader_keeps_pops_from_a_locked_queue(tmp_path) -> None:
+@pytest.mark.parametrize("is_stored", [False, True], ids=["older leader", "stored"])
+async def test_a_new_leader_keeps_pops_from_a_locked_queue(tmp_path, monkeypatch, is_stored):
+    if not is_stored:
+        monkeypatch.setattr(order_locks.OrderLocks, "_put", lambda *_: False)
     async with started(tmp_path, nodes=3) as keys:
         async with pulling(keys) as puller:
             await until(puller.lock)
@@ -245,7 +248,7 @@ async def test_a_new_leader_keeps_pops_from_a_locked_queue(tmp_path) -> None:
             await keys.fail_over()
             await keys.ask(heartbeat_request("popper", "CG", "T", pops=True))
             held = await keys.held("a1")
-            assert (await puller.pull(0)).code == ResponseCode.PULL_NOT_FOUND
+            assert (await puller.pull(0)).code == (0 if is_stored else ResponseCode.PULL_NOT_FOUND)
             await until(puller.lock)
             assert bodies(await puller.pull(0)) == "a1"
             assert not held.done()
