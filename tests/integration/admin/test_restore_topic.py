@@ -20,6 +20,7 @@ from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.group import keeper
 from ledgermq.broker.group.archiving import uploader
+from ledgermq.broker.state.topics import FIRST_LOCK_ID, SUBSCRIBED_ID
 from ledgermq.broker.store_tools import backup
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.codes import ResponseCode
@@ -93,12 +94,15 @@ async def test_a_deleted_topic_comes_back_with_its_offsets(shop):
     for number in range(6):
         await shop.producer.send("T", f"{number}", key=f"k{number}", tag="t", properties={"a": "b"})
     await shop.admin.reset("stock", "T", "latest")
+    hidden = {(g, "T", n): 7 for g in ("stock", "idle") for n in (SUBSCRIBED_ID, FIRST_LOCK_ID)}
+    await (await shop.groups[GROUP].leader()).node.put_offsets(hidden)
     await fill(shop, 40)
     before, lag = await stored(shop), await shop.admin.lag("stock")
     await shop.admin.delete_topic("T")
     result = await shop.run("restoreTopic -t T --offsets")
     assert result.lines[-2] == "T is restored, with 46 messages."
     assert "restoring: 100 %" in result.err
+    assert "idle" not in await shop.admin.groups()
     assert await stored(shop) == before
     assert [q.committed for q in await shop.admin.lag("stock")] == [q.committed for q in lag]
     assert await shop.queues() == {GROUP: 2}
