@@ -56,6 +56,7 @@ class GroupMembers:
 
     Attributes:
         newest: the member list in use.
+        configured: that in dLegerPeers.
     """
 
     def __init__(
@@ -79,7 +80,7 @@ class GroupMembers:
             bootstrap: use `configured` instead of the members in the log, until the log gets a
                 new member list, or this node follows a leader that uses the log's members.
         """
-        self.newest = self._configured = configured
+        self.newest = self.configured = configured
         # The last committed member list, and the newer ones.
         self._current: tuple[MemberList, ...] = (configured,)
         self._store = store
@@ -172,7 +173,7 @@ class GroupMembers:
 
     def _replaced_by(self, members: Members, term: int, index: int) -> tuple[Record, ...]:
         """Leader: return the stores that the next member list replaces (docs/adr/0011)."""
-        before = (self._lists[-1] if self._lists else self._configured).binding.stores
+        before = (self._lists[-1] if self._lists else self.configured).binding.stores
         is_restored, bootstraps = not self._core.greeting.is_named, self._core.bootstraps
         if is_restored and not self._store.replaces:
             # This may be a rehearsal while the original group runs, so fence none of its stores.
@@ -247,7 +248,7 @@ class GroupMembers:
         """Find the log's newest member list; if it has changed, tell the core and the peers."""
         if self._lists == self._settled:
             return
-        known = (self._configured, *filter(self._is_in_log, self._lists))
+        known = (self.configured, *filter(self._is_in_log, self._lists))
         committed = [found for found in known if found.index <= self._core.commit]
         current = known[len(committed) - 1 :]
         self._lists = tuple(found for found in current if found.index != NONE)
@@ -268,13 +269,13 @@ class GroupMembers:
 
     def _in_effect(self, known: MemberList) -> MemberList:
         """Return `known`; if only its store ids apply, the configured members with these ids."""
-        if known is self._configured:
+        if known is self.configured:
             return known
         # A list from an archive names the nodes of the old group, which may still run.
         is_archived = known.term <= self._store.restored_term
         is_ignored = self._ignored is not None and known.index <= self._ignored
         if known.from_file or is_archived or is_ignored:
-            return known.applied_to(self._configured)
+            return known.applied_to(self.configured)
         return known
 
     def _is_in_log(self, known: MemberList) -> bool:
@@ -370,7 +371,7 @@ class GroupMembers:
     @property
     def configured_counts(self) -> dict[str, int]:
         """The number of nodes in dLegerPeers, at this member and at each that has announced it."""
-        counts = {str(self._core.self_id): len(self._configured.members)}
+        counts = {str(self._core.self_id): len(self.configured.members)}
         for peer, hello in self._peers.greetings.items():
             if peer in self.now and (count := announced(hello).configured_count) is not None:
                 counts[peer] = count

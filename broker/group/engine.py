@@ -47,6 +47,7 @@ from ledgermq.remoting.bodies.route import (
     MOVED,
     NO_VOTE,
     NODE,
+    PEERS,
     ROLE,
     SLOW,
     STORE,
@@ -456,6 +457,7 @@ class GroupEngine(Engine):
         return {
             NODE: self._config.dleger_self_id,
             STORE: core.greeting.store,
+            PEERS: self.log.members.configured.text,
             ROLE: core.role.name,
             TERM: str(core.term),
             LAST_INDEX: str(self.log.ledger.end_index),

@@ -13,7 +13,7 @@ from ledgermq.broker.services import BrokerService
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.bodies.route import NODE, ROLE, STORE, UNREACHABLE, match_indexes
+from ledgermq.remoting.bodies.route import NODE, PEERS, ROLE, STORE, UNREACHABLE, match_indexes
 
 
 def find_rival(
@@ -45,7 +45,7 @@ class RivalCheck(BrokerService):
         """Raise CallerError if the start is refused."""
         log, members = self._log, list[str](self._log.members.now)
         if log.core.is_copy:
-            self._check_addresses()
+            await self._check_addresses()
             reason = "this store is a copy"
             if log.config.bootstrap:
                 reason, members = f"{reason}, and the node has --bootstrap", []
@@ -80,11 +80,21 @@ class RivalCheck(BrokerService):
         is_expected = place in status.get(UNREACHABLE, "").split(", ")
         return is_expected and status.get(STORE) not in members.newest.binding.stores.values()
 
-    def _check_addresses(self) -> None:
+    async def _moves_last(self) -> bool:
+        """Return whether the running members' files have all its addresses, except its own."""
+        stores = self._log.members.newest.binding.stores.values()
+        running = [s for s in (await self._registrar.statuses()).values() if s.get(STORE) in stores]
+        known = {peer for status in running for peer in status.get(PEERS, "").split(";")}
+        peers = self._config.dleger_peers
+        new = [i for i, place in peers.items() if f"{i}-{join_address(*place)}" not in known]
+        return len(peers) > 1 and new == [self._config.dleger_self_id]
+
+    async def _check_addresses(self) -> None:
         """Refuse a copy that is configured for other machines than it would connect to."""
         listed = self._log.members.newest
         places = {member[:2] for member in listed.members.values()}
-        if len(places) > 1 and places.isdisjoint(self._config.dleger_peers.values()):
+        is_elsewhere = len(places) > 1 and places.isdisjoint(self._config.dleger_peers.values())
+        if is_elsewhere and not await self._moves_last():
             raise CallerError(
                 f"this store is a copy, and its log has the members {listed.text}, but dLegerPeers"
                 " has none of these addresses. To join these members, write them into dLegerPeers."

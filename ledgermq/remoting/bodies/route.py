@@ -103,6 +103,8 @@ LAST_INDEX, COMMIT_INDEX = "dLegerLastIndex", "dLegerCommitIndex"
 DURABLE_INDEX = "dLegerDurableIndex"
 # The id of the node's store. Releases that lack it do not bind stores to members.
 STORE = "dLegerStore"
+# "n0-10.0.0.1:40911;n1-…", as in the node's file. Older releases omit it.
+PEERS = "dLegerPeers"
 # Only at a follower: where it reaches its leader.
 LEADER = "dLegerLeader"
 # "true" at a node that counts in no majority: it is no voter, or is not admitted yet.

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ledgermq.dledger.ids import Standing
-from ledgermq.remoting.bodies.route import link_problem
+from ledgermq.remoting.bodies.route import PEERS, link_problem
 from tests.sim.world import MS, S
 
 from .calm import Calm
@@ -52,6 +52,9 @@ def test_all_nodes_move_in_turn(is_copy: bool) -> None:
     with calm_group(grows=True) as calm:
         for member in (*calm.followers, calm.leader):
             move(calm, member, is_copy=is_copy)
+            own = f"{member.id}-{member.machine.host}:{RAFT_PORT}"
+            nodes = [m for m in calm.group.all if own in m.replica.node_state()[PEERS].split(";")]
+            assert nodes == [member]
             assert is_listed(calm)
             assert not problems(calm)
         for member in calm.group.all:

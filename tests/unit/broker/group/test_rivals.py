@@ -57,12 +57,29 @@ async def test_a_moved_store_may_follow_a_leader_that_joined_while_it_was_away(
         await RivalCheck(Mock(dleger_self_id="n0", dleger_peers=PEERS), log, registrar).prepare()
 
 
-async def test_copy_with_other_addresses_does_not_dial_those_in_its_log():
-    log = Mock()
-    log.members.now, log.members.newest = PEERS, configured(PEERS)
-    config = Mock(dleger_peers={node: (f"staging-{node}", 20911) for node in PEERS})
-    with pytest.raises(CallerError, match="dLegerPeers has none of these addresses"):
-        await RivalCheck(config, log, Mock()).prepare()
+@pytest.mark.parametrize(
+    ("hosts", "stores", "starts"),
+    [
+        pytest.param("new old1 old2", "s1 s2", True, id="the last move"),
+        pytest.param("new old1 old2", "", False, id="other name servers"),
+        pytest.param("new old1 old2", "x1 x2", False, id="another group"),
+        pytest.param("new new1 new2", "s1 s2", False, id="staging"),
+        pytest.param("new", "s1 s2", False, id="staging on one machine"),
+        pytest.param("old0 old1 old2", "s1 s2", False, id="staging on the old machines"),
+    ],
+)
+async def test_copy_with_other_addresses_starts_only_if_its_peers_have_left_them(
+    hosts, stores, starts
+):
+    log, members = Mock(), with_stores(configured(PEERS).members, {"n1": "s1", "n2": "s2"})
+    log.members.now, log.members.newest = PEERS, MemberList(1, 1, members)
+    log.core.greeting.originals, log.config.bootstrap = {"s0"}, False
+    files = "n0-old0:20911;n1-n1:20911;n2-old2:20911", "n0-old0:20911;n1-old1:20911;n2-n2:20911"
+    nodes = {s: {STORE: s, "dLegerPeers": files[n]} for n, s in enumerate(stores.split())}
+    peers = {f"n{n}": (host, 20911) for n, host in enumerate(hosts.split())}
+    registrar = Mock(statuses=AsyncMock(return_value=nodes))
+    with nullcontext() if starts else pytest.raises(CallerError, match="none of these addresses"):
+        await RivalCheck(Mock(dleger_self_id="n0", dleger_peers=peers), log, registrar).prepare()
 
 
 async def test_copy_does_not_start_while_its_original_is_in_an_election():
