@@ -45,6 +45,10 @@ class FinishedNotes:
         if (note := self._notes.get(key, _RESET)) is not _RESET and note.offset != offset:
             self._drop(key)
 
+    def ignored(self, key: _Key) -> None:
+        """Drop a note that a reader lacks. After its repeats, the later ones must follow."""
+        self.committed(key, -1)
+
     def reset(self, keys: Iterable[_Key]) -> None:
         """Drop the notes of queues whose offsets an operator sets."""
         for key in keys:

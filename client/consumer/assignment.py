@@ -21,6 +21,7 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.message.priority import PRIORITY
 
+from .key_order import KeyOf
 from .process_queue import ProcessQueue
 from .pulls import PullReply, PullTarget
 from .queue_calls import QueueCalls
@@ -114,6 +115,7 @@ class Assignment:
         to_commit: returns the offset to commit with the next pull, or None.
         may_pull: returns when the member may read the queue's offset and messages.
         note: that of the previous holder, which may be empty; None without an order.
+        key_of: returns a message's key in that order.
 
     Attributes:
         process_queue: None until the first offset is known.
@@ -133,7 +135,8 @@ class Assignment:
         deliver: Callable[..., None],
         to_commit: Callable[["Assignment"], int | None],
         may_pull: Callable[[MessageQueue], Awaitable[None]],
-        note: Finished | None = None,
+        note: Finished | None,
+        key_of: KeyOf,
     ) -> None:
         self.queue = queue
         self.process_queue: ProcessQueue | None = None
@@ -147,7 +150,7 @@ class Assignment:
         self._deliver = deliver
         self._to_commit = to_commit
         self._may_pull = may_pull
-        self._note = note
+        self._note, self._key_of = note, key_of
         self._pause_s = _FIRST_RETRY_PAUSE_S
         # The key of the last rejection that was logged; the queues of a topic share it.
         self._rejection: tuple[str, str, int] | None = None
@@ -229,7 +232,7 @@ class Assignment:
         finished = None
         if note := self._note:
             finished, self._note = note.messages if note.offset == offset else {}, Finished()
-        self.process_queue = ProcessQueue(self.queue, offset, finished)
+        self.process_queue = ProcessQueue(self.queue, offset, finished, self._key_of)
         self._continued_ms = 0
 
     def _pull(self, target: PullTarget | None = None) -> None:

@@ -44,7 +44,7 @@ class KeyOrder(Generic[D]):
         message = received.message
         if id(message) in self._keys:  # delivered again, in its place
             return True
-        key = self._keys[id(message)] = self._key(message)
+        key = self._keys[id(message)] = self.key(message)
         if (waiting := self._waiting.get(key)) is None:
             self._waiting[key] = deque()
             return True
@@ -84,7 +84,8 @@ class KeyOrder(Generic[D]):
             self._batched[key] = others - 1
         return others > 0
 
-    def _key(self, message: MessageExt) -> Hashable:
+    def key(self, message: MessageExt) -> Hashable:
+        """Return the key of a message; its queue if it has none."""
         try:
             key = self._key_of(message)
             hash(key)

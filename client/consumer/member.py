@@ -52,7 +52,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 
 from .assignment import Assignment, Limits, Received
 from .inbox import Inbox
-from .key_order import KeyOf, KeyOrder
+from .key_order import KeyOf, KeyOrder, sender_key
 from .process_queue import ProcessQueue
 from .pulls import Deserializer
 from .queue_calls import QueueCalls
@@ -144,7 +144,8 @@ class Member(Inbox[Received]):
         self._options = options
         self._created_ms = wall_ms()
         self._closing = asyncio.Lock()
-        ready = ReadyQueue[Received](KeyOrder(options.order_by) if options.order_by else None)
+        order = KeyOrder[Received](options.order_by) if options.order_by else None
+        ready, self._key_of = ReadyQueue[Received](order), order.key if order else sender_key
         self.before_hand_over: Callable[[ProcessQueue], Awaitable[None]] | None = None
         self._rebalance_due = asyncio.Event()
         self._rebalancing: asyncio.Task[None] | None = None
@@ -177,7 +178,7 @@ class Member(Inbox[Received]):
         self._leaving: dict[MessageQueue, asyncio.Task[None]] = {}
         self._start_offsets = StartOffsets(self.calls, options.start)
         self._same_topics = SameTopics(self.instance, group, self.subscriptions)
-        self._next_comparison_s = 0.0
+        self._next_comparison_s = self._started_s = 0.0
 
     async def start(self, timeout_ms: int) -> None:
         """Join the group and get a share of its queues; a second call does nothing.
@@ -206,6 +207,7 @@ class Member(Inbox[Received]):
             if self._options.auto_commit:
                 self.instance.spawn("commit", self._commit_loop())
             await wait_up_to(timeout_ms / 1000, self._has_share.wait())
+            self._started_s = monotonic()
 
     async def _check_filter(self, timeout_ms: int) -> None:
         """Ask the broker whether the filter is valid; later it would only refuse every pull."""
@@ -271,12 +273,13 @@ class Member(Inbox[Received]):
         """Whether the program has never polled; its queues are then those that it would get."""
         return self._options.active and not self._has_polled.is_set()
 
-    def begin_polling(self) -> None:
-        """Take the assigned queues, and pull them."""
+    def begin_polling(self) -> float:
+        """Take the assigned queues, and pull them; return the seconds since the start."""
         self.instance.check()
         self._has_polled.set()
         self.instance.send_heartbeats()
         self.instance.spawn("first poll", self._take_idle_shares())
+        return monotonic() - self._started_s
 
     async def _take_idle_shares(self) -> None:
         await asyncio.sleep(_IDLE_SHARES_S)
@@ -287,7 +290,8 @@ class Member(Inbox[Received]):
     async def _may_pull(self, queue: MessageQueue) -> None:
         """Wait for the first poll, and until the leader keeps pops from moving the offset."""
         if self._options.active and queue.broker_name not in self._announced:
-            if self.is_idle and not self._is_listed_idle:  # such a broker stores no "latest"
+            # Older brokers store no "latest", and no broker does for a topic that is created later.
+            if self.is_idle and not (self._is_listed_idle and self._start_offsets.has_end(queue)):
                 await self._start_offsets.first_offset(queue, _MEMBERS_TIMEOUT_MS)
             await self._has_polled.wait()
             own = [self._consumer_data()]
@@ -417,6 +421,7 @@ class Member(Inbox[Received]):
                 self._offset_for_pull,
                 self._may_pull,
                 self._locks.take_note(queue) if self._locks else None,
+                self._key_of,
             )
         if held != mine:
             log.info("group %s: %s: now %d queues", self.group, topic, len(mine))
@@ -511,6 +516,11 @@ class Member(Inbox[Received]):
             queue.committed = None  # a failed commit may be stored too
             await self.calls.commit(assignment.queue, offset, max(deadline_ms - mono_ms(), 1))
             queue.committed = offset
+        elif queue is None and self._options.active:  # not read yet, so it is at its start
+            stored = await self.calls.committed(assignment.queue, timeout_ms)
+            if stored is None:
+                offset = await self._start_offsets.first_offset(assignment.queue, timeout_ms)
+                await self.calls.commit(assignment.queue, offset, timeout_ms)
 
     async def _commit_at_close(self, assignment: Assignment) -> None:
         if not self.ready.is_ordered:

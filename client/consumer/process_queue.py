@@ -1,10 +1,12 @@
 """The pulled but unacknowledged messages of one queue. No I/O."""
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.message import MessageExt
+
+from .key_order import KeyOf, sender_key
 
 
 class ProcessQueue:
@@ -28,9 +30,17 @@ class ProcessQueue:
     """
 
     def __init__(
-        self, queue: MessageQueue, start: int, finished: dict[int, int] | None = None
+        self,
+        queue: MessageQueue,
+        start: int,
+        finished: dict[int, int] | None = None,
+        key_of: KeyOf = sender_key,
     ) -> None:
         self.finished = finished
+        self._key_of = key_of
+        self._last_noted = max(finished or (), default=-1)
+        # Keys with an unfinished message. Their later ones repeat, as after a change of the filter.
+        self._reopened: set[Hashable] = set()
         self.queue = queue
         self.next_pull = start
         self.cached_bytes = 0
@@ -96,8 +106,14 @@ class ProcessQueue:
         self, new: list[MessageExt], finished: dict[int, int]
     ) -> list[MessageExt]:
         for message in new:
-            if finished.get(message.queue_offset) == _identity(message):
+            if message.queue_offset > self._last_noted:
+                self._reopened.clear()
+                break
+            key, noted = self._key_of(message), finished.pop(message.queue_offset, None)
+            if noted == _identity(message) and key not in self._reopened:
                 self.acknowledge(message.queue_offset)
+            else:
+                self._reopened.add(key)
         if len(finished) > 2 * self.done_ahead:
             first = self.committable
             self.finished = {at: identity for at, identity in finished.items() if at >= first}

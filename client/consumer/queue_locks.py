@@ -169,6 +169,7 @@ class QueueLocks:
         )
         if code == RequestCode.LOCK_BATCH_MQ and not body.unordered:
             body.lmq_new = _keys(q for q in queues if q not in self.held) or None
+            body.lmq_finished = []
         command = request(code, body=body.encode())
         try:
             reply = await self._instance.call("lock of queues", address, command, _TIMEOUT_MS)

@@ -88,6 +88,8 @@ async def _commit(
 def _with_notes(
     broker: RequestContext, body: LockBatchBody, held: list[MessageQueue]
 ) -> LockOkBody:
+    for queue in held if body.lmq_finished is None else ():
+        broker.finished.ignored((body.consumer_group, queue.topic, queue.queue_id))
     new = set(body.lmq_new or ())
     found = (broker.finished.locked((body.consumer_group, q.topic, q.queue_id)) for q in set(held))
     notes = [note for note in found if note and note.queue in new]

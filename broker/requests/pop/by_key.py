@@ -350,5 +350,6 @@ def _keep(
     p.uncommitted += 1
     broker.popped.keys.store(queue, table, p.on_written)
     if offsets := sorted(records):
+        broker.finished.ignored(queue)
         in_order = [leases[first] for first in sorted(leases)]
         p.add(Taken(queue, offsets, in_order, b"".join([records[offset] for offset in offsets])))

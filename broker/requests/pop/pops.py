@@ -300,6 +300,7 @@ def _keep(broker: RequestContext, p: Search, taken: Taken, pos: int, following: 
     if p.header.order and offsets:
         lease = broker.popped.pop_in_order(note, p.header.attempt_id, state, p.on_written)
         taken.leases = (lease,)
+        broker.finished.ignored(queue)
     else:
         if state is not State.TIMED or p.header.lmq_max_retries is not None:
             note.set_terms(Terms(state, p.header.lmq_max_retries))

@@ -45,7 +45,7 @@ class LockBatchBody(Body):
     Attributes:
         unordered: ledgermq's consumer locks only for a clean hand-over.
         lmq_new: the queues of `mq_set` that ledgermq's ordered consumer does not hold yet.
-        lmq_finished: in an unlock, notes for the next holders.
+        lmq_finished: in an unlock, notes for the next holders; empty in a lock that reads them.
     """
 
     consumer_group: str = ""

@@ -9,7 +9,10 @@ from ledgermq import Admin, Consumer, Producer
 from ledgermq.broker.state import finished_notes
 from ledgermq.client.consumer.process_queue import ProcessQueue
 from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.bodies.consumer import LockBatchBody
+from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 from ledgermq.remoting.command import request
+from tests.integration.broker.delivery.test_popped import pop_request
 from tests.integration.broker.layout.pair import pair
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
@@ -26,10 +29,10 @@ class Scene:
     def __init__(self, brokers: Brokers, where: str, admin: Admin) -> None:
         self.brokers, self.where, self.admin = brokers, where, admin
 
-    async def fill(self, numbers=ALL) -> None:
+    async def fill(self, numbers=ALL, key=None) -> None:
         async with Producer("P", self.where) as producer:
             for n in numbers:
-                await producer.send("T", str(n), key=f"k{n}", tag="ab"[n % 2])
+                await producer.send("T", str(n), key=key or f"k{n}", tag="ab"[n % 2])
 
     async def ask(self, command) -> None:
         assert (await self.brokers.ask(await self.brokers.leader(), command)).code == 0
@@ -133,6 +136,30 @@ async def test_a_wider_filter_gets_what_the_narrow_one_has_passed(scene, attribu
     await scene.ask(group_request("CG", attribute))
     assert await scene.finish(2, tags="a") == [2, 4]
     assert await scene.rest() == [0, 1, 3, 5]
+
+
+async def test_a_wider_filter_leaves_no_key_at_an_older_message(scene):
+    await scene.fill([6, 7, 8], key="same")
+    await scene.finish(4, tags="a")
+    assert await scene.rest() == [0, 1, 3, 5, 7, 8]
+
+
+@pytest.mark.parametrize("reader", ["older member", "pops by key"])
+async def test_all_repeats_after_a_reader_without_the_note(scene, reader):
+    """That reader may have stopped in the middle of a key's repeats."""
+    await scene.finish(5)
+    if reader == "older member":
+        name = (await scene.brokers.leader()).config.broker_name
+        queues = [QueueKey(topic="T", broker_name=name, queue_id=0)]
+        body = LockBatchBody(consumer_group="CG", client_id="old", mq_set=queues, lmq_new=queues)
+        for code in (41, 42):
+            await scene.ask(request(code, body=body.encode()))
+    else:
+        await scene.ask(group_request("CG", "+order.by=key"))
+        await scene.ask(
+            pop_request(consumerGroup="CG", initMode=0, invisibleTime=100, order="true")
+        )
+    assert await scene.rest() == ALL
 
 
 async def test_a_note_above_the_limit_only_causes_repeats(scene, monkeypatch):
