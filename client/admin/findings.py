@@ -38,7 +38,7 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "To prevent this: mqadmin updateSubGroup -c CLUSTER -g {group} --attributes"
         " +filter.conflict=wait. To get them, run this once all members have the new filter; it"
         " also repeats all later messages of {topic}: mqadmin resetOffsetByTime -g {group} -t"
-        " {topic} -s {since_ms}",
+        " {topic} -f false -s {since_ms}",
     ),
     Kind.FILTER_WAIT: (
         "waits in {topic} for a member with another filter",

@@ -96,6 +96,9 @@ def update_offset(
     """
     header = UpdateConsumerOffsetRequest.of(command)
     topics.refuse_internal(header.topic)
+    if header.queue_id == topics.SKIPPED_IDS[0] and _came_with_pull(command):
+        broker.filters.skipped(header.consumer_group, header.topic, header.commit_offset)
+        return response(ResponseCode.SUCCESS)
     topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
     if not _is_from_consumer(broker, header, command):
         broker.finished.reset([_key(header)])

@@ -150,7 +150,8 @@ def conflict_of_pop(broker: RequestContext, p: Search, queue: GroupQueue) -> Con
     if found is None or queue.topic == header.topic:
         return found
     # A pop takes all retries, but its client drops those with other tags.
-    return found._replace(codes=None) if broker.filters.waits(queue.group) else None
+    is_checked = broker.filters.waits(queue.group) or not (p.codes is None or p.by_key)
+    return found._replace(codes=None) if is_checked else None
 
 
 def _first_offset(broker: RequestContext, header: PopMessageRequest, queue: GroupQueue) -> int:

@@ -9,6 +9,7 @@ import pytest
 from ledgermq import Admin, Consumer, Producer, PullConsumer, Retry, SimpleConsumer
 from ledgermq.broker.delivery import filter_conflicts
 from ledgermq.broker.requests.pull import pulls
+from ledgermq.client.consumer import pull_consumer
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -82,6 +83,13 @@ class Deploy(AsyncExitStack):
                 return {f.kind: f for f in (await self.admin.health("G")).findings}.get(kind)
 
         return await until(find, what=kind)
+
+    async def replay(self):
+        """Do what doctor's command does; return the new offsets."""
+        repair = (await self.finding("skipped_messages")).repair
+        back_only, ms = re.search(r"-g G -t T( -f false)? -s (\d+)$", repair).groups()
+        offsets = await self.admin.reset("G", "T", int(ms), skip=not back_only)
+        return [offset for _, offset in sorted(offsets.items())]
 
 
 @pytest.fixture
@@ -160,12 +168,58 @@ async def test_by_default_a_skip_is_reported_with_its_replay(deploy, kind, monke
     await deploy.brokers.crash((await deploy.brokers.leader()).config.dleger_self_id)
     repair = (await deploy.finding("skipped_messages")).repair
     assert WAIT in repair
-    await deploy.admin.reset("G", "T", int(re.search(r"-g G -t T -s (\d+)$", repair)[1]))
+    await deploy.replay()
     deploy.got.clear()
     await deploy.join(kind, "a b")
     await until(lambda: sorted(deploy.got) == sent)
     monkeypatch.setattr(filter_conflicts, "_SKIP_REPORTED_MS", 0)
     assert not (await deploy.brokers.leader()).requests.filters.skipped_since_ms("G", "T")
+
+
+@thorough
+async def test_the_replay_reaches_a_retry_that_another_member_has_dropped(deploy):
+    await deploy.send("b")
+    async with SimpleConsumer("G", {"T": "a||b"}, deploy.where):
+        pop = pop_request(consumerGroup="G", initMode=0, invisibleTime=100)
+        assert len(bodies(await deploy.ask(pop))) == 2
+        await deploy.join("pops", "a")
+        assert 0 in await deploy.replay()
+
+
+async def skip_at(deploy, app):
+    """Let a member skip offset 1 of queue 0 at a node, while queue 1 has an older backlog."""
+    await deploy.set_group("")
+    await deploy.send("a")
+    await deploy.admin.reset("G", "T", "earliest")
+    async with SimpleConsumer("G", {"T": "b"}, deploy.where):
+        await deploy.send("b a")
+        await deploy.brokers.ask(app, heartbeat("a"))
+        await until(lambda: app.requests.filters.may_differ("G", "T"))
+        await until(lambda: app.engine.reader.max_offset("T", 0) == 3)
+        pull = pull_request("T", 0)
+        pull.ext.update(consumerGroup="G", sysFlag="6", subscription="a")
+        assert bodies(await deploy.brokers.ask(app, pull)) == ["0.0.a", "0.1.a"]
+    (await deploy.brokers.leader()).node.commit_offset("G", "T", 0, 3)
+
+
+async def test_the_replay_keeps_the_backlog_of_a_slower_queue(deploy):
+    await skip_at(deploy, await deploy.brokers.leader())
+    assert await deploy.replay() == [1, 0]
+
+
+@thorough
+@pytest.mark.parametrize("deploy", [3], indirect=True)
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_a_follower_reports_its_skips(deploy, monkeypatch, is_lost):
+    leader = await deploy.brokers.leader()
+    follower = next(app for app in deploy.brokers.apps.values() if app is not leader)
+    with monkeypatch.context() as patch:
+        if is_lost:
+            patch.setattr(follower.requests.filters, "_forward", lambda *_: None)
+        await skip_at(deploy, follower)
+    if is_lost:
+        follower.requests.filters.expire()
+    assert await deploy.replay() == [1, 0]
 
 
 @thorough
@@ -267,3 +321,36 @@ async def test_a_pull_consumer_that_was_only_opened_skips_nothing(deploy, start,
     await deploy.send("a")
     async with PullConsumer("G", "T", deploy.where, start=start) as consumer:
         assert {message.tag for message in await consumer.poll(timeout=10)} == tags
+
+
+@pytest.mark.parametrize(("start", "offset"), [("latest", 1), ("earliest", 0)])
+async def test_a_commit_before_the_first_poll_stores_the_start(deploy, start, offset):
+    await deploy.send("early")
+    async with PullConsumer("G", "T", deploy.where, start=start) as consumer:
+        await consumer.commit()
+        assert [await consumer.committed(queue) for queue in consumer.assigned()] == [offset] * 2
+        await deploy.send("a")
+        await deploy.admin.reset("G", "T", "latest")
+        await consumer.commit()
+        assert [await consumer.committed(queue) for queue in consumer.assigned()] == [2, 2]
+
+
+async def test_an_idle_pull_consumer_keeps_all_of_a_topic_that_is_created_later(deploy):
+    async with PullConsumer("G", "Late", deploy.where) as consumer:
+        await deploy.admin.create_topic("Late", queues=1)
+        await deploy.producer.send("Late", "first")
+        (queue,) = await until(consumer.assigned)
+
+        async def is_at_first():
+            return await consumer.committed(queue) == 0
+
+        await until(is_at_first)
+
+
+@thorough
+async def test_the_first_poll_after_a_pause_has_more_than_the_first_response(deploy, monkeypatch):
+    monkeypatch.setattr(pull_consumer, "_FIRST_POLL_S", 1)
+    sent = await deploy.send("a " * 100)
+    async with PullConsumer("G", "T", deploy.where, start="earliest") as consumer:
+        await asyncio.sleep(1)
+        assert len(await consumer.poll(max=1000, timeout=0)) == len(sent)
