@@ -55,7 +55,7 @@ def compare(steps: list[Step], released: Stage) -> str:
 @click.option("--commit", help="Test this commit instead of the checkout.")
 @click.option("--last", default=RELEASES[-1], help="The commit of the last release.")
 @click.option("--jobs", default=6, help="Stories at a time.")
-@click.option("--shrink-minutes", default=5.0, help="Then shrink the failures for this long.")
+@click.option("--shrink-minutes", default=10.0, help="Then shrink the failures for this long.")
 @click.option("--out", default="build/stories", type=Path, help="For failed stories and logs.")
 def main(
     *,

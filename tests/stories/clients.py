@@ -161,7 +161,7 @@ class Member:
         step, consumer = self._step, self._consumer
         if step.kind in WITH_HANDLER:
             handler: Any = self._handle_blocking if step.threads else self._handle
-            if step.batch:
+            if step.batch and hasattr(ledgermq, "BatchHandler"):  # new in 0.5.0
                 handler = ledgermq.BatchHandler(handler, max_size=step.batch, max_wait=0.1)
             await self.call("run", handler)
         elif step.kind == "loop":

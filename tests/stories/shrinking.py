@@ -11,10 +11,11 @@ _REQUIRED = ("topics=", "group=", "kind=", "queues=")
 
 
 def shrink_story(steps: list[Step], fails: Callable[[list[Step]], bool]) -> list[Step]:
-    """Remove steps from the last one back, and then options; dependent steps go with them."""
+    """Remove whole topics and groups, other steps from the last one back, and then options."""
     still_fails = cache(lambda *candidate: fails(list(candidate)))
-    for at in reversed(range(1, len(steps))):
-        if still_fails(*(fewer := Story(steps[:at] + steps[at + 1 :]).steps)):
+    for step in sorted(steps[:0:-1], key=lambda step: step.verb not in {"topic", "group"}):
+        fewer = Story(other for other in steps if other is not step).steps
+        if fewer != steps and still_fails(*fewer):
             steps = fewer
     lines = [str(step).split() for step in steps]
     options = [f"{n} {w}" for n, words in enumerate(lines) for w in words[2:]]
