@@ -36,7 +36,7 @@ def pretty(value: object, more: Mapping[str, Any] = _NOTHING) -> bytes:
     """Encode structs, maps and single values; the keys of a map are strings, or all integers.
 
     Args:
-        value: the document. An iterator of pairs stands for a map.
+        value: the document. An iterator of pairs stands for a map; it may yield None between them.
         more: further fields of its structs, in objects named as in the document.
     """
     return b"".join(pretty_parts(value, more))
@@ -54,7 +54,11 @@ def _parts(value: object, tabs: str, more: Mapping[str, Any]) -> Iterator[str]:
         yield _scalar(value)
         return
     inner, before = tabs + "\t", "{"
-    for key, item in value.items() if isinstance(value, dict) else value:
+    for pair in value.items() if isinstance(value, dict) else value:
+        if pair is None:
+            yield ""
+            continue
+        key, item = pair
         # Upstream writes the queues of a topic on one line.
         lead = "" if isinstance(key, int) else f"\n{inner}"
         head, before = f"{before}{lead}{_scalar(str(key))}:", ","

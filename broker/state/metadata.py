@@ -73,7 +73,7 @@ class Metadata(State):
 
     def offsets_of(self, group: str) -> dict[str, dict[int, int]]:
         """Topic -> queue id -> next offset of one group; a copy."""
-        return dict(only(SHOWN, self.offsets.get(group, {}).items()))
+        return dict(filter(None, only(SHOWN, self.offsets.get(group, {}).items())))
 
     def delay_offsets(self) -> dict[int, int]:
         """Delay level -> offset of its first undelivered message, as in delayOffset.json."""

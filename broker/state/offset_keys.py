@@ -16,12 +16,12 @@ FOR_SLAVES: Final = range(FIRST_HIDDEN_ID, LOCKS_TERM[2])
 
 def only(
     ids: range, table: Iterable[tuple[str, dict[int, int]]]
-) -> Iterator[tuple[str, dict[int, int]]]:
-    """Yield the parts of a table that have these ids."""
+) -> Iterator[tuple[str, dict[int, int]] | None]:
+    """Yield the part of each entry that has these ids; None if it is empty, for a short step."""
     start, stop = ids.start, ids.stop
     for name, rows in table:
-        if kept := {n: value for n, value in rows.items() if start <= n < stop}:
-            yield name, kept
+        kept = {n: value for n, value in rows.items() if start <= n < stop}
+        yield (name, kept) if kept else None
 
 
 def flat(offsets: Offsets) -> FlatOffsets:

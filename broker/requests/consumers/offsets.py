@@ -173,9 +173,9 @@ async def all_offsets(
         table = broker.node.empty_offset_table()
         if not connection.closed:
             rows = await budget.gather(broker.node.offset_rows())
-            table.offset_table = dict(await budget.gather(only(SHOWN, rows)))
+            table.offset_table = dict(filter(None, await budget.gather(only(SHOWN, rows))))
             if command.field("lmqRows"):
-                table.lmq_rows = dict(await budget.gather(only(FOR_SLAVES, rows)))
+                table.lmq_rows = dict(filter(None, await budget.gather(only(FOR_SLAVES, rows))))
         body = await budget.join(table.encode_parts(standard=command.reads_standard_json))
     return response(ResponseCode.SUCCESS, body=body)
 
