@@ -202,7 +202,8 @@ async def test_follower_stands_in_while_large_packets_are_lost(group: Brokers, m
             await producer.send("T", LARGE, key="k")
             [message] = await consumer.receive(timeout=20)
             assert message.body == LARGE
-            assert leader.config.address in producer._instance.routes.stand_ins
+            # Each client finds its own stand-in, and the consumer may be the first.
+            await until(lambda: leader.config.address in producer._instance.routes.stand_ins)
 
 
 @pytest.mark.thorough

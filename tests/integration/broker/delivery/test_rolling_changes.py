@@ -68,8 +68,8 @@ async def test_each_message_is_handled_once(site: Site, ordered: bool, is_rollin
 
 
 @pytest.mark.parametrize("successor", [Consumer, SimpleConsumer])
-async def test_an_ordered_consumer_hands_over_only_its_offset(site: Site, successor) -> None:
-    """The successor repeats the messages behind an unfinished one, in order, and no others."""
+async def test_an_ordered_consumer_stops_with_a_backlog(site: Site, successor) -> None:
+    """Only a successor that pops repeats the messages behind an unfinished one, in order."""
     await site.brokers.create_topic("Accounts", 1)
     await site.brokers.ask(await site.brokers.leader(), group_request("ledger", "+order.by=key"))
     for body in ("a0", "b0", "a1", "b1", "b2", "a2"):
@@ -92,5 +92,7 @@ async def test_an_ordered_consumer_hands_over_only_its_offset(site: Site, succes
     await until(lambda: {b"a1", b"b2"} <= set(before))
     await start(successor, lambda message: after.append(message.body))
     await old.close()
-    await until(lambda: {b"a2", b"b2"} <= set(after))
-    assert sorted(after, key=lambda body: body[0]) == [b"a1", b"a2", b"b1", b"b2"]
+    await site.producer.send("Accounts", "b3", key="b")
+    await until(lambda: {b"a2", b"b3"} <= set(after))
+    repeated = [b"b1", b"b2"] if successor is SimpleConsumer else []
+    assert sorted(after, key=lambda body: body[0]) == [b"a1", b"a2", *repeated, b"b3"]
