@@ -255,7 +255,11 @@ class Pull:
             found = self._before_cut(found)
         if found.next_offset > self._offset and (
             conflict := conflict_of_pull(
-                self._broker, self._connection, self._header, self._checked.selector
+                self._broker,
+                self._connection,
+                self._header,
+                self._checked.selector,
+                self._command.language,
             )
         ):
             return self._read_in_conflict(conflict, found)

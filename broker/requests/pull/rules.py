@@ -105,7 +105,11 @@ def check_pull(
 
 
 def conflict_of_pull(
-    broker: RequestContext, connection: Connection, header: PullMessageRequest, applied: Selector
+    broker: RequestContext,
+    connection: Connection,
+    header: PullMessageRequest,
+    applied: Selector,
+    language: str = "",
 ) -> Conflict | None:
     """Return the conflict of a pull with the filters of the other members."""
     group, topic, filters = header.consumer_group, header.topic, broker.filters
@@ -113,7 +117,7 @@ def conflict_of_pull(
     if not (waits or filters.may_differ(group, topic)):
         return None
     member = broker.clients.member(group, connection)
-    if (member and member.broadcasts) or not is_of_member(broker, connection, header):
+    if (member and member.broadcasts) or not is_of_member(broker, connection, header, language):
         return None
     own = dict(member.selectors()) if member else {}
     if topics.is_retry(topic):
@@ -128,7 +132,7 @@ def conflict_of_pull(
 
 
 def is_of_member(
-    broker: RequestContext, connection: Connection, header: PullMessageRequest
+    broker: RequestContext, connection: Connection, header: PullMessageRequest, language: str = ""
 ) -> bool:
     """Whether a member of its consumer group sends a pull, and not a tool.
 
@@ -137,15 +141,14 @@ def is_of_member(
     group, flags = header.consumer_group, header.sys_flag
     if flags & COMMIT_BIT or not flags & _SUBSCRIPTION_BIT:
         return True
-    known = broker.clients.consumer_group(group)
-    if known is None or connection not in known.members:
+    member = broker.clients.member(group, connection)
+    # After a failed pull, ledgermq's members clear the flag but keep the time. On a new
+    # connection, that pull may arrive before the heartbeat.
+    is_own = (member.language if member else language) == OWN_LANGUAGE
+    waits = flags & SUSPEND_BIT or (is_own and header.suspend_timeout_millis)
+    if member is None:
         may_be_new = broker.clients.has_pullers(group, header.topic) or broker.filters.waits(group)
-        return bool(flags & SUSPEND_BIT) and may_be_new
-    member = known.members[connection]
-    # After a failed pull, ledgermq's members clear the flag but keep the time.
-    waits = flags & SUSPEND_BIT or (
-        member.language == OWN_LANGUAGE and header.suspend_timeout_millis
-    )
+        return bool(waits) and may_be_new
     return not member.is_idle and bool(waits or not member.polls)
 
 

@@ -12,6 +12,7 @@ from ledgermq.broker.requests.pull import pulls
 from ledgermq.client.consumer import pull_consumer
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
+from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records
@@ -253,7 +254,20 @@ async def test_classic_members_wait_unlike_broadcasters_and_tools(deploy, model,
         if model:
             await deploy.ask(heartbeat("a", message_model=model))
         pull = pull_request("T", 0)
+        pull.language = "JAVA"
         pull.ext.update(consumerGroup="G", sysFlag=str(flag), subscription="a", subVersion="0")
+        assert bodies(await deploy.ask(pull)) == ["0.0.a", "0.2.a"][:read]
+
+
+@pytest.mark.parametrize(("language", "read"), [(OWN_LANGUAGE, 1), ("JAVA", 2)])
+async def test_a_repeated_pull_waits_before_its_members_heartbeat(deploy, language, read):
+    """After a lost connection, only the language tells it from the pull of Java's tools."""
+    await deploy.set_group(WAIT)
+    await deploy.send("a b a")
+    async with SimpleConsumer("G", {"T": "b"}, deploy.where):
+        pull = pull_request("T", 0)
+        pull.language = language
+        pull.ext.update(consumerGroup="G", sysFlag="4", subscription="a", suspendTimeoutMillis="9")
         assert bodies(await deploy.ask(pull)) == ["0.0.a", "0.2.a"][:read]
 
 
