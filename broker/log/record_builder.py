@@ -10,7 +10,6 @@ from ledgermq.broker.queues.tags_codes import is_queued
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.compiled import twin_in
-from ledgermq.dledger.rpc.codec import MAX_RECORD_BYTES
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import encode_entries
 from ledgermq.dledger.store.ledger import Tail
@@ -79,8 +78,7 @@ class RecordBuilder:
     Attributes:
         last_store_ms: store time of the last record built, ms since 1970.
         wall_ms: the clock; may be replaced.
-        always_fits_bytes: a record up to this size fits a log file, and so do its copies. A batch
-            of this size also fits one push, with the headers of its entries.
+        always_fits_bytes: a record up to this size fits a log file, and so do its copies.
         header_bytes: bytes before each record in the log: the header of a Raft entry, or 0.
     """
 
@@ -95,8 +93,7 @@ class RecordBuilder:
         # A group's log has a checksum of the whole record, a standalone log only of the body.
         self._checks_properties = config.in_group
         self._segment_bytes = config.mapped_file_size_commit_log
-        in_file = self._segment_bytes - _AROUND_BYTES - _COPY_BYTES
-        self.always_fits_bytes = min(in_file, MAX_RECORD_BYTES // 2)
+        self.always_fits_bytes = self._segment_bytes - _AROUND_BYTES - _COPY_BYTES
         self.header_bytes = entry.HEADER_BYTES if config.in_group else 0
         self._host = config.store_host
         self._last_in_log_ms = last_in_log_ms

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.dledger.ids import NONE, Standing
+from ledgermq.dledger.store import entry_batch
 from ledgermq.dledger.store.entry_batch import EntryBatch, whole_appends
 from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.dledger.store.recovery import open_ledger
@@ -77,4 +78,18 @@ def test_read_ends_with_its_append_even_if_that_was_torn(
         data, reached = whole_appends(read, first, ledger.end_index, 1)
         assert [header.log_index for _, header in EntryBatch(data)] == [*range(first, last + 1)]
         assert reached == last
+    ledger.abandon()
+
+
+def test_read_of_a_whole_append_does_not_decode_each_header(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With many entries, that would stall the leader until an election."""
+
+    class WithoutIteration(list):
+        __iter__ = None
+
+    ledger = append(opened(tmp_path), 20, 2)
+    monkeypatch.setattr(entry_batch, "EntryBatch", lambda data: WithoutIteration(EntryBatch(data)))
+    assert whole_appends(ledger.read_entries, 0, ledger.end_index, 1)[1] == 19
     ledger.abandon()

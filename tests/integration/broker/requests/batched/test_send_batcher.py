@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.dledger.rpc.codec import MAX_RECORD_BYTES
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message.batch import BatchItem
 from tests.support import until
@@ -47,6 +48,23 @@ async def test_each_request_is_an_append_of_its_own(tmp_path: Path, encoder: str
         found = [ledger.header_of(i).channel for i in range(first, ledger.end_index + 1)]
         # The pure encoder leaves batches to the handlers.
         assert found == ([0, 0] if encoder == "pure" else [0, 0, 1, 0, 1, 0])
+
+
+@pytest.mark.compiled
+@pytest.mark.parametrize("encoder", ["compiled"], indirect=True)
+@pytest.mark.parametrize(("body_bytes", "is_marked"), [(650, True), (675, False)])
+async def test_a_large_batch_is_encoded_and_marked_if_it_fits_a_push(
+    tmp_path: Path, body_bytes: int, is_marked: bool
+) -> None:
+    sizes = {"max_message_size": 16_500_000, "mapped_file_size_commit_log": 32 << 20}
+    async with running("group", tmp_path, **sizes) as served:
+        client, ledger = served.client(), served.app.log.ledger
+        first, begin = ledger.end_index + 1, ledger.end_pos
+        items = [BatchItem(0, bytes(body_bytes), b"")] * 20_500
+        assert client.offer(batch(*items, e="0", i="")) == 1
+        await client.responses(1)
+        assert (ledger.end_pos - begin <= MAX_RECORD_BYTES) == is_marked
+        assert ledger.header_of(first).channel == (len(items) - 1 if is_marked else 0)
 
 
 @KINDS
