@@ -24,6 +24,7 @@ class TailCache:
         # Both have one more item, for the next batch.
         self._firsts = [0]
         self._starts = [0]
+        self._parsed: EntryBatch | None = None
 
     def add(self, first: int, last: int, data: bytes) -> None:
         """Add the batch first..last."""
@@ -36,6 +37,7 @@ class TailCache:
             # A sixteenth at once, because each removal moves all other items.
             count = bisect_left(starts, end - self._max_bytes * 15 // 16, hi=len(starts) - 2)
             del self._batches[:count], self._firsts[:count], starts[:count]
+            self._parsed = None
 
     def truncate(self, index: int) -> None:
         """Remove entry `index` and all behind it."""
@@ -78,13 +80,13 @@ class TailCache:
             return None
         begin = bisect_right(firsts, first) - 1
         skipped = first - firsts[begin]
-        start = EntryBatch(batches[begin]).end_of(skipped) if skipped else 0
+        start = self._parse(batches[begin]).end_of(skipped) if skipped else 0
         limit = starts[begin] + start + max_bytes
         # The batches before `end` fit as a whole; a part of that one may follow.
         end = min(bisect_right(firsts, last + 1), bisect_right(starts, limit)) - 1
         parts, reached = batches[begin:end], firsts[end] - 1
         if end < len(batches) and reached < last:
-            batch = EntryBatch(batches[end])
+            batch = self._parse(batches[end])
             wanted = range(1, min(last - reached, len(batch)) + 1)
             count = bisect_right(wanted, limit - starts[end], key=batch.end_of)
             count = max(count, first - reached)
@@ -93,3 +95,9 @@ class TailCache:
                 reached += count
         parts[0] = parts[0][start:]
         return parts, reached
+
+    def _parse(self, data: bytes) -> EntryBatch:
+        """Keep the last result, because a large batch is read in many parts."""
+        if (batch := self._parsed) is None or batch.data is not data:
+            batch = self._parsed = EntryBatch(data)
+        return batch

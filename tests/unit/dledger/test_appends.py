@@ -1,11 +1,12 @@
 """Which entries of an unfinished append a start drops, and where a read for a push ends."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from ledgermq.dledger.ids import NONE, Standing
-from ledgermq.dledger.store import entry_batch
+from ledgermq.dledger.store import entry_batch, tail_cache
 from ledgermq.dledger.store.entry_batch import EntryBatch, whole_appends
 from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.dledger.store.recovery import open_ledger
@@ -92,4 +93,14 @@ def test_read_of_a_whole_append_does_not_decode_each_header(
     ledger = append(opened(tmp_path), 20, 2)
     monkeypatch.setattr(entry_batch, "EntryBatch", lambda data: WithoutIteration(EntryBatch(data)))
     assert whole_appends(ledger.read_entries, 0, ledger.end_index, 1)[1] == 19
+    ledger.abandon()
+
+
+def test_cache_parses_an_append_once_for_all_its_parts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ledger = append(opened(tmp_path), 20, 2)
+    monkeypatch.setattr(tail_cache, "EntryBatch", parse := Mock(wraps=EntryBatch))
+    assert whole_appends(ledger.cache.get, 0, ledger.end_index, 1)[1] == 19
+    assert parse.call_count == 1
     ledger.abandon()
