@@ -206,7 +206,7 @@ first() {
 }
 
 check() {
-    in_background nice -n 19 "$python" -m tests.sim.group --jobs 2 --seeds 20
+    in_background nice -n 19 "$python" -m tests.sim.group --jobs 2 --first 2048 --seeds 20
     # pip uses one core, and leaves the other one to the simulation.
     part "Remaining test tools" ensure_venv test-ci
     part "Lint and import rules" lint

@@ -28,6 +28,7 @@ STORY_MINUTES = 10
 
 # What the release check takes of each kind of job.
 _SAMPLES = Path("tests/jobs/samples.toml")
+_FIRST_SAMPLE_SEED = 0x800  # these seeds draw size limits, and have locks
 _SAMPLE_STEP = 12  # every twelfth file of quick tests
 _MUTANT_SAMPLE = "15-standing"
 _SHORT_MODELS = "0 01 012", "012 with a former machine and its copy"
@@ -168,7 +169,7 @@ def _simulations() -> Iterator[Job]:
         env = _PURE if name == "pure" else {}
         return Job(f"sim/{name}", command, Load.COMPUTES, env=env, is_soak=is_soak)
 
-    yield job("sample", "--seeds", SAMPLE_SEEDS)
+    yield job("sample", "--first", _FIRST_SAMPLE_SEED, "--seeds", SAMPLE_SEEDS)
     yield job("found", "--seeds", 0, "--found")
     yield job("fixed", "--seeds", MARKED_SEEDS, is_soak=True)
     yield job("fresh", "--seeds", 0, "--fresh-minutes", FRESH_CPU_MINUTES, is_soak=True)

@@ -5,15 +5,17 @@ from functools import cache
 
 from ledgermq.local.chaos.shrink import shrink
 
-from .story import Step, Story, parse
+from .story import FAULTS, Step, Story, parse
 
 _REQUIRED = ("topics=", "group=", "kind=", "queues=")
+# First the steps that make each run long, then those on which many others depend.
+_RANKS = dict.fromkeys((*FAULTS, "resize", "spread"), 0) | {"topic": 1, "group": 1}
 
 
 def shrink_story(steps: list[Step], fails: Callable[[list[Step]], bool]) -> list[Step]:
-    """Remove whole topics and groups, other steps from the last one back, and then options."""
+    """Remove steps, the later ones first, and then options."""
     still_fails = cache(lambda *candidate: fails(list(candidate)))
-    for step in sorted(steps[:0:-1], key=lambda step: step.verb not in {"topic", "group"}):
+    for step in sorted(steps[:0:-1], key=lambda step: _RANKS.get(step.verb, 2)):
         fewer = Story(other for other in steps if other is not step).steps
         if fewer != steps and still_fails(*fewer):
             steps = fewer
