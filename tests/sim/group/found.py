@@ -107,4 +107,5 @@ BEFORE_LIMITS = [
 FOUND = [
     *BEFORE_LIMITS,
     Found(0x188, "simulation: the operator chose a node by its log before a power loss"),
+    Found(0x889, "simulation: files stopped expiring while copies still filled the disks"),
 ]

@@ -16,7 +16,7 @@ from tests.sim.invariants import require
 from tests.sim.world import S
 
 from .client import Client
-from .found import FOUND
+from .found import BEFORE_LIMITS
 from .run_settings import has_clients
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ _TERM_ROW = msgspec.msgpack.encode(LOCKS_TERM[2])
 def has_locks(seed: int) -> bool:
     """Return whether consumers lock a queue: in half of the runs with clients."""
     is_chosen = has_clients(seed) and seed // 2048 % 2 == 1
-    return is_chosen and all(found.seed != seed for found in FOUND)
+    return is_chosen and all(found.seed != seed for found in BEFORE_LIMITS)
 
 
 class Locker:

@@ -105,8 +105,8 @@ class Traffic:
             self._drain()  # the administrator has gone on sending
         self._process.kill()
         group.is_crowded = False
-        if self._keys:  # these clients do not pause at a busy disk, so files must expire first
-            group.world.run_until(lambda: self._disk_ratio() <= _BUSY_RATIO, _DRAIN_US)
+        # Clients with keys, and copies of unread messages, can fill a disk. No file expires later.
+        group.world.run_until(lambda: self._disk_ratio() <= _BUSY_RATIO, _DRAIN_US)
         group.deliveries.check_end()
         for mark in EXPECTED_SENDS:
             require(group.marks[mark] > 0, "sends_take_the_fast_path", f"never {mark.value}")
