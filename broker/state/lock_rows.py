@@ -4,15 +4,25 @@ Older releases keep such rows, but do not update them. So each leader also store
 rows count only if the previous leader has done so.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from .metadata import Metadata
 from .offset_keys import FlatOffsets
 from .topics import FIRST_LOCK_ID, LOCKS_TERM
 
-if TYPE_CHECKING:
-    from ledgermq.broker.log.node import BrokerNode
+
+class _Offsets(Protocol):
+    """The part of a `BrokerNode` that stores offsets."""
+
+    metadata: Metadata
+
+    def query_offset(self, group: str, topic: str, queue_id: int) -> int | None: ...
+    def query_offsets(self, group: str, topic: str) -> Mapping[int, int]: ...
+    def commit_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None: ...
+    def flush_offsets(self) -> None: ...
+    async def put_offsets(self, offsets: FlatOffsets) -> None: ...
 
 
 def holder_of(client_id: str) -> int:
@@ -27,7 +37,7 @@ class LockRows:
     """
 
     def __init__(
-        self, node: "BrokerNode", terms: Callable[[], tuple[int, int]] = lambda: (0, 0)
+        self, node: _Offsets, terms: Callable[[], tuple[int, int]] = lambda: (0, 0)
     ) -> None:
         self._terms = terms
         self._node = node

@@ -8,7 +8,6 @@ from typing import Self
 from ledgermq import MessageExt, MessageQueue, sync
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
-from ledgermq.broker.state.topics import LOG_POSITION_ID
 from ledgermq.local.cluster import FIRST_GROUP, wait_for
 from ledgermq.local.confs import GROUP_CLUSTER
 from ledgermq.local.name_server import NameServer, Server
@@ -72,7 +71,6 @@ def committed_offsets(leader: Server) -> dict[GroupQueue, int]:
         for name, queues in ConsumerOffsetTable.decode(body).offset_table.items()
         for topic, _, group in [name.partition("@")]
         for queue_id, offset in queues.items()
-        if queue_id < LOG_POSITION_ID
     }
 
 
