@@ -131,7 +131,11 @@ class _Batch(Struct, eq=False, gc=False):
         broker, group, name = self.broker, self.header.consumer_group, self.header.topic
         if self.checked.has_filter or broker.node.service.refuses or broker.modes.is_by_key(group):
             return False
-        if conflict_of_pull(broker, self.connection, self.header, self.checked.selector):
+        known = broker.clients.consumer_group(group)
+        may_conflict = self.checked.group.attributes or (known and known.mixed_topics)
+        if may_conflict and conflict_of_pull(
+            broker, self.connection, self.header, self.checked.selector
+        ):
             return False
         if broker.node.stale_offsets.client_ids(group, name) and any(
             may_be_marked(broker, self.connection, group, name, queue_id)

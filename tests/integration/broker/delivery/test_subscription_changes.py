@@ -271,6 +271,17 @@ async def test_a_repeated_pull_waits_before_its_members_heartbeat(deploy, langua
         assert bodies(await deploy.ask(pull)) == ["0.0.a", "0.2.a"][:read]
 
 
+async def test_a_skip_inside_a_classic_client_is_reported(deploy):
+    """Its pull has the group's newest filter, and the client drops the other tags."""
+    await deploy.send("a b")
+    async with SimpleConsumer("G", "T", deploy.where):
+        await deploy.ask(heartbeat("a"))
+        pull = pull_request("T", 0)
+        pull.ext.update(consumerGroup="G", sysFlag="2", subVersion="0")
+        assert bodies(await deploy.ask(pull)) == ["0.0.a", "0.1.b"]
+    assert (await deploy.brokers.leader()).requests.filters.skipped_since_ms("G", "T")
+
+
 # --- latest ---------------------------------------------------------------------------------------
 
 
