@@ -88,7 +88,7 @@ class Group:
         self.deliveries = Deliveries(self)
         self.confirmations = Confirmations(self)
         # Whether other programs fill all disks so far that files are removed at any age.
-        self.is_crowded = False
+        self.is_crowded = self.has_larger_disks = False
         # Whether a machine is being replaced, and whether the members have stopped for good.
         self.is_replacing = self.is_over = False
         self.observer = Observer(self)

@@ -121,7 +121,8 @@ class Member:
         """The share of a small disk that the log files take."""
         folder = self.machine.disk.names.find(self.config.dledger_data_dir)
         pages = sum(len(file.blocks) for file in folder.entries.values()) if folder else 0
-        return min(pages * PAGE / (_DISK_FILES * self.config.mapped_file_size_commit_log), 1.0)
+        files = _DISK_FILES * (2 if self._group.has_larger_disks else 1)
+        return min(pages * PAGE / (files * self.config.mapped_file_size_commit_log), 1.0)
 
     def measure_disk(self) -> float:
         """Return the use of the disk, 0 to 1, as the node sees it."""

@@ -35,6 +35,7 @@ _OPERATIONS = ((5, "burst"), (1, "batch"), (2, "delayed"), (3, "recalled"), (3, 
 _PACE_S = 0.25
 # Producers pause above this use of the disk, so only the broker's own copies can fill it.
 _BUSY_RATIO = 0.7
+_FULL_RATIO = 0.98
 _LARGE_BODY_BYTES = 6000
 # Longer than two retention checks.
 _CROWDED_S = 1.2
@@ -100,6 +101,12 @@ class Traffic:
         if self._switcher:
             self._switcher.finish()
         self._drain()
+        is_full = group.settings.backlog_ratio and self._disk_ratio() > _FULL_RATIO
+        if is_full and group.deliveries.missing():
+            # Redeliveries now wait for an operator: limits.md, "copies of waiting messages".
+            group.operations["disks enlarged after a stall"] += 1
+            group.has_larger_disks = True
+            self._drain()
         if self._keys:
             self._keys.finish()
             self._drain()  # the administrator has gone on sending
