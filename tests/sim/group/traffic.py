@@ -103,7 +103,7 @@ class Traffic:
         self._drain()
         is_full = group.settings.backlog_ratio and self._disk_ratio() > _FULL_RATIO
         if is_full and group.deliveries.missing():
-            # Redeliveries now wait for an operator: limits.md, "copies of waiting messages".
+            # Redeliveries now wait for an operator; see docs/reference/limits.md.
             group.operations["disks enlarged after a stall"] += 1
             group.has_larger_disks = True
             self._drain()
