@@ -140,7 +140,7 @@ def _is_partly_closed(groups: Mapping[str, TopicConfig]) -> bool:
 
 
 async def end_abandoned(broker: RequestContext, name: str, layout: TopicLayout) -> None:
-    """Give this group the layout of the stored settings, after a change that nobody continues.
+    """End an abandoned change: set this broker group's layout from the stored settings.
 
     Settings are stored only after the check, and no route matches a new layout before all are.
 
