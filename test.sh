@@ -275,7 +275,7 @@ small-cases) set -- ours tests.sim.small_scope "$@" ;;
 model | mutants | stories) set -- ours "tests.$command" "$@" ;;
 mutation) set -- ours tests.mutants.mutation "$@" ;;
 bench) set -- ours bench "$@" ;;
-site) set -- ours manual "$@" ;;
+site) set -- ours docgen "$@" ;;
 schema) set -- ours tests.support.grpc_schema ;;
 help | -h | --help)
     usage

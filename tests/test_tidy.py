@@ -60,7 +60,7 @@ def test_every_folder_of_modules_is_a_package() -> None:
 
 
 def test_no_file_names_a_folder_of_its_authors_machine() -> None:
-    tops = ("ledgermq", *LINKED, "bench", "manual", "bin", "docs", "upstream", "tests", ".ci")
+    tops = ("ledgermq", *LINKED, "bench", "docgen", "bin", "docs", "tests", ".ci")
     below = itertools.chain(*((ROOT / top).rglob("*") for top in tops))
     found = [
         f"{shown(path)}:{number}"

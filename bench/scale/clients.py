@@ -6,7 +6,7 @@ from pathlib import Path
 
 from bench import proc
 from bench.peers import ours
-from ledgermq.client.consumer.rebalance import allocate
+from ledgermq.client.consumer.pull.rebalance import allocate
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.heartbeat import (
     ConsumerData,

@@ -12,7 +12,7 @@ from ledgermq.broker.state.offset_keys import FlatOffsets
 from ledgermq.broker.state.topics import JAVA_TIMER_IDS
 from ledgermq.remoting.names import SCHEDULE_GROUP, TIMER_TOPIC
 
-# Source: TimerCheckpoint of 5.3; upstream/message-format.md §7.
+# Source: TimerCheckpoint of 5.3; docs/internals/upstream/message-format.md §7.
 _CHECKPOINT: Final = struct.Struct(">q8xq")
 
 

@@ -1,6 +1,6 @@
 """Size and store time of a stored record, read from its first bytes. No I/O.
 
-Source: upstream/message-format.md §1.
+Source: docs/internals/upstream/message-format.md §1.
 """
 
 import struct

@@ -3,7 +3,7 @@
 SYNC_FLUSH: a message is visible and answered once it is synced. If that takes longer than
 `syncFlushTimeout`, the answer is FLUSH_DISK_TIMEOUT; with the property WAIT=false it is sent right
 after the write. ASYNC_FLUSH: a message is visible and answered once it is written. Source:
-upstream/broker-behaviour.md §5.
+docs/internals/upstream/broker-behaviour.md §5.
 """
 
 import asyncio

@@ -6,7 +6,7 @@ the positions up to which log and queues are on disk. It repeats the three times
 from upstream's part, a Java broker has run since, and the mark is ignored.
 
 Everything is in one sector, which a disk writes whole. Source:
-upstream/message-format.md §7.
+docs/internals/upstream/message-format.md §7.
 """
 
 import logging

@@ -1,6 +1,6 @@
 """Syncs the commitlog: after every write, or by a policy of interval and dirty pages.
 
-Source of the rules: upstream/broker-behaviour.md §5; GroupCommitService and
+Source of the rules: docs/internals/upstream/broker-behaviour.md §5; GroupCommitService and
 FlushRealTimeService of CommitLog.
 """
 

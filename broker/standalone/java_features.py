@@ -1,7 +1,7 @@
 """Finds the parts of a Java broker's store that ledgermq cannot read.
 
 A broker that started without them would lose topics, offsets or messages.
-Source: upstream/message-format.md §7.
+Source: docs/internals/upstream/message-format.md §7.
 """
 
 from collections.abc import Callable

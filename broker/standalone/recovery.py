@@ -14,7 +14,8 @@ The store of a Java broker has no mark. After a clean stop the last three files 
 an unclean one the check starts at the newest file whose first message was on disk by the
 checkpoint's times.
 
-Source: upstream/message-format.md §7; recoverNormally and recoverAbnormally of CommitLog.
+Source: docs/internals/upstream/message-format.md §7; recoverNormally and recoverAbnormally of
+CommitLog.
 """
 
 import logging

@@ -1,7 +1,7 @@
 """Removes old files of a standalone commitlog, and measures the disk.
 
 The age of a file is the time since its last write, by the file system; the rules are those of
-`log/retention_rules.py`. Source: upstream/broker-behaviour.md §11.
+`log/retention_rules.py`. Source: docs/internals/upstream/broker-behaviour.md §11.
 """
 
 import asyncio

@@ -4,7 +4,7 @@ A record never crosses files: when it and 8 more bytes do not fit after the last
 (bytes left in the file as int32, then the magic of a blank) ends the file and the record starts the
 next. Bytes that were never written are zero.
 
-Source: upstream/message-format.md §1; CommitLog of RocketMQ 4.9 and 5.3.
+Source: docs/internals/upstream/message-format.md §1; CommitLog of RocketMQ 4.9 and 5.3.
 """
 
 import struct

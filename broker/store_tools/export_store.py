@@ -57,7 +57,7 @@ from .waiting import Waiting
 
 _DISK: Final = OsDisk()
 _OWN_TOPICS: Final = frozenset({INTERNAL_TOPIC, WHEEL_TOPIC, RECALL_TOPIC, POP_TOPIC})
-# Last byte of a record's system flag. Source: upstream/message-format.md §1.
+# Last byte of a record's system flag. Source: docs/internals/upstream/message-format.md §1.
 _FLAG_AT: Final = 39
 _BODY_CRC_AT: Final = 8
 _APPEND_COUNT: Final = 1000

@@ -1,6 +1,7 @@
 """Reads the store of a stopped node of a Java DLedger group; no file is changed.
 
-Layout: upstream/message-format.md §9. Topics, groups and offsets are in `config/*.json`.
+Layout: docs/internals/upstream/message-format.md §9. Topics, groups and offsets are in
+`config/*.json`.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
 """Reads the log files of a group's node, of ledgermq or Java, without opening them as a log.
 
-Layout: upstream/message-format.md §9.
+Layout: docs/internals/upstream/message-format.md §9.
 """
 
 from collections.abc import Iterator

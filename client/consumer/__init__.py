@@ -1,1 +1,1 @@
-"""Consumers: group membership, pulls and pops, offsets, retries."""
+"""Consumers. The public classes and their common requests are here; each folder has one job."""

@@ -11,8 +11,8 @@ from types import FrameType
 from ledgermq.remoting.bodies.consumer import HandlerInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 
-from .assignment import Assignment, Received
-from .pacer import paced_by
+from .handlers.pacer import paced_by
+from .pull.assignment import Assignment, Received
 
 _MIB = 1 << 20
 # The innermost frames of a handler that are reported.

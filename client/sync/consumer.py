@@ -5,7 +5,7 @@ import sys
 from types import TracebackType
 
 from ledgermq.client.consumer import push_consumer
-from ledgermq.client.consumer.loop_exit import Outcome
+from ledgermq.client.consumer.handlers.loop_exit import Outcome
 from ledgermq.client.stats import ConsumerStats
 
 from .blocking import blocking, constructor_of

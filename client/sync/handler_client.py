@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from ledgermq.base.override import override
 from ledgermq.client.consumer import push_consumer, simple_consumer
-from ledgermq.client.consumer.stop_signals import StopRequest, run_until, stop_on_signal
+from ledgermq.client.consumer.handlers.stop_signals import StopRequest, run_until, stop_on_signal
 from ledgermq.client.errors import ClientClosed
 
 from .blocking import BlockingClient

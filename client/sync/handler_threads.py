@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any
 
 from ledgermq.client.consumer.batch_handler import BatchHandler
-from ledgermq.client.consumer.batches import Batches
 from ledgermq.client.consumer.handler import check_handler, check_outcome
+from ledgermq.client.consumer.handlers.batches import Batches
 from ledgermq.client.errors import ClientClosed, WrongType
 
 from .message_loop import Handoff, MessageLoop

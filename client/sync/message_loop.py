@@ -17,9 +17,9 @@ from types import CodeType
 from typing import Any, Self
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.client.consumer.loop_exit import outcome_of
-from ledgermq.client.consumer.ready_queue import Delivery
-from ledgermq.client.consumer.work import Work
+from ledgermq.client.consumer.handlers.loop_exit import outcome_of
+from ledgermq.client.consumer.handlers.ready_queue import Delivery
+from ledgermq.client.consumer.handlers.work import Work
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
 
 from .loop_thread import LoopThread

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from ledgermq.base.errors import PeerError
-from ledgermq.client.consumer.pop_handle import (
+from ledgermq.client.consumer.pop.pop_handle import (
     PopHandle,
     count_deliveries,
     decode_popped,

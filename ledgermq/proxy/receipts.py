@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple, Self
 
 from ledgermq.base.logger import get_logger
-from ledgermq.client.consumer.pop_handle import PopHandle
-from ledgermq.client.consumer.renewal import MAX_IN_FLIGHT, RenewalQueue, Renewals, Schedule
+from ledgermq.client.consumer.pop.pop_handle import PopHandle
+from ledgermq.client.consumer.pop.renewal import MAX_IN_FLIGHT, RenewalQueue, Renewals, Schedule
 from ledgermq.client.errors import BrokerRefused, ClientError
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.leader_calls import LeaderCalls

@@ -12,8 +12,8 @@ RESPONSE_FLAG = 1
 ONEWAY_FLAG = 2
 
 LANGUAGE = "PYTHON"
-# Ordinal of V4_9_8 (upstream/remoting.md §1): new enough for standard JSON routes, old enough
-# that the other side expects no features of 5.x brokers.
+# Ordinal of V4_9_8 (docs/internals/upstream/remoting.md §1): new enough for standard JSON routes,
+# old enough that the other side expects no features of 5.x brokers.
 VERSION = 409
 # Ordinal of V4_9_4: older clients expect fastjson's dialect of JSON, some read nothing else.
 _STANDARD_JSON_VERSION = 401

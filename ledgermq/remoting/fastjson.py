@@ -2,8 +2,8 @@
 
 The dialect has integer keys without quotes, objects as keys, and references such as
 `{"$ref": "$.a[0]"}` to objects of the same document. `bodies.base` writes both forms.
-Source: upstream/remoting.md §3. In files that people write it also has comments, names
-without quotes, texts in single quotes, and commas that separate nothing.
+Source: docs/internals/upstream/remoting.md §3. In files that people write it also has comments,
+names without quotes, texts in single quotes, and commas that separate nothing.
 
 Text comes from users: bytes that are not UTF-8 become U+FFFD and an escaped half of a surrogate
 pair becomes "?", both as in Java.

@@ -1,7 +1,7 @@
 """Encodes and decodes frames, each with one command. No I/O.
 
 A frame is: i32 length of what follows, u8 header serialisation (0 JSON, 1 ROCKETMQ), u24 header
-length, header, body. Source: upstream/remoting.md §1.
+length, header, body. Source: docs/internals/upstream/remoting.md §1.
 """
 
 from enum import IntEnum

@@ -2,7 +2,7 @@
 
 All values of `extFields` are written as strings: integers make the Go client time out and the C++
 client receive messages again. Received values may be strings, numbers, booleans or null, and texts
-need not be UTF-8. Source: upstream/client-quirks.md §1 and §2.
+need not be UTF-8. Source: docs/internals/upstream/client-quirks.md §1 and §2.
 """
 
 from typing import Annotated, NoReturn, TypeVar

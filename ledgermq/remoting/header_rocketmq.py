@@ -2,7 +2,7 @@
 
 Layout, all big-endian: code i16, language i8, version i16, opaque i32, flag i32, remark i32 + text,
 ext bytes i32, then key i16 + text, value i32 + text. A zero length means null. Bytes that are not
-UTF-8 become U+FFFD, as in Java. Source: upstream/remoting.md §1.
+UTF-8 become U+FFFD, as in Java. Source: docs/internals/upstream/remoting.md §1.
 """
 
 import struct

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from manual import site
+from docgen import site
 from tests.support.browser import browser_page
 
 pytestmark = [pytest.mark.slow, pytest.mark.browser]

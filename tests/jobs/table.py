@@ -204,7 +204,7 @@ def _without_processes(tests: Tests) -> Iterator[Job]:
         env = _PURE if name.startswith("pure/") else {}
         return Job(name, command, Load.ALONE, env=env, is_soak=is_soak)
 
-    yield Job("site", _python("manual", "--check"), Load.WAITS)
+    yield Job("site", _python("docgen", "--check"), Load.WAITS)
     yield Job("releases", _python("pytest", "-q", *_OF_ALL_RELEASES), Load.WAITS)
     folders = defaultdict[str, list[str]](list)
     for path in files("thorough", "hypothesis"):

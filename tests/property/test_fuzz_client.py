@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
-from ledgermq.client.consumer import assignment, member
+from ledgermq.client.consumer.pull import assignment, member
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure, ClientError
 from ledgermq.client.producer.producer import Producer

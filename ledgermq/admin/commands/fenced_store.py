@@ -32,7 +32,7 @@ from ledgermq.client.errors import AdminError
 from ledgermq.remoting.message import PropertyName, encode_properties, peek_record
 
 from .archive import parse_time
-from .doctor_former import sides_of
+from .doctor.former import sides_of
 
 _COMPARED_AT_ONCE = 64
 _COLUMNS = output.Columns(

@@ -60,7 +60,7 @@ async def topic_cluster_list(common: CommonOptions, topic: str) -> None:
 @click.option("-i", "--ipList", "ips", required=True, help="Consumers, joined by ','.")
 async def allocate_mq(common: CommonOptions, topic: str, ips: str) -> None:
     """Compute the shares from the route; prints JSON, as upstream."""
-    from ledgermq.client.consumer.rebalance import allocate  # noqa: PLC0415 (imports the client)
+    from ledgermq.client.consumer.pull.rebalance import allocate  # noqa: PLC0415 (imports the client)
     from ledgermq.client.result import MessageQueue  # noqa: PLC0415
 
     topic = topic.strip()

@@ -8,7 +8,7 @@ from typing import Final
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import wait_up_to
-from ledgermq.client.consumer.renewal import Held
+from ledgermq.client.consumer.pop.renewal import Held
 from ledgermq.proxy.clients.consumer import Consumer, ConsumerHandlers
 from ledgermq.proxy.clients.producer import Producer, ProducerHandlers
 from ledgermq.proxy.messages import delivered

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from ledgermq.base.clock import wall_ms
-from ledgermq.client.consumer.renewal import Held
+from ledgermq.client.consumer.pop.renewal import Held
 from ledgermq.client.errors import ClientError
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller

@@ -10,7 +10,7 @@ from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.client.consumer.renewal import Held
+from ledgermq.client.consumer.pop.renewal import Held
 from ledgermq.client.errors import BrokerRefused, ClientError
 from ledgermq.proxy.receipts import Receipt
 

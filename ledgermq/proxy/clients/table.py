@@ -9,7 +9,7 @@ from ledgermq.base.last_entries import LastEntries
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import Tasks
-from ledgermq.client.consumer.renewal import RenewalQueue
+from ledgermq.client.consumer.pop.renewal import RenewalQueue
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.status import Code, Rejection

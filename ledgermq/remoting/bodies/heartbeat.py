@@ -8,7 +8,7 @@ import msgspec
 from .base import Body
 
 # C++ clients send the position in these lists instead of Java's name.
-# Source: upstream/client-quirks.md §2.
+# Source: docs/internals/upstream/client-quirks.md §2.
 _ENUMS = {
     "consumeType": ("CONSUME_ACTIVELY", "CONSUME_PASSIVELY", "CONSUME_POP"),
     "messageModel": ("BROADCASTING", "CLUSTERING"),

@@ -1,4 +1,4 @@
 """Request and reply headers, one class each, grouped by feature. No I/O.
 
-Source: upstream/remoting.md §5 and §6.
+Source: docs/internals/upstream/remoting.md §5 and §6.
 """

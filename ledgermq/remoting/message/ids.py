@@ -1,6 +1,6 @@
 """Host addresses as stored in records, and the two kinds of message ids.
 
-Source: upstream/message-format.md §4.
+Source: docs/internals/upstream/message-format.md §4.
 """
 
 import struct

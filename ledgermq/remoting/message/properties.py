@@ -1,6 +1,6 @@
 """Message properties: their text format, their names, and the hash of tags.
 
-Source: upstream/message-format.md §3 and §5.
+Source: docs/internals/upstream/message-format.md §3 and §5.
 """
 
 import struct

@@ -5,7 +5,7 @@ offset i64, system flag i32, born time i64, born host (4 or 16 bytes of IP, 4 of
 i64, store host, reconsume times i32, prepared transaction offset i64, body i32 + bytes, topic
 (V1: 1 byte of length, V2: 2) + text, properties i16 + text.
 
-Source: upstream/message-format.md §1.
+Source: docs/internals/upstream/message-format.md §1.
 """
 
 import struct

@@ -5,7 +5,7 @@ from typing import Final
 
 from .types import SysFlag
 
-# Positions in a record: upstream/message-format.md §1.
+# Positions in a record: docs/internals/upstream/message-format.md §1.
 _START: Final = struct.Struct(">i32si")  # size, other fields, system flag
 _STORE_HOST_AT: Final = 64
 _V4_BYTES, _V6_BYTES = 8, 20

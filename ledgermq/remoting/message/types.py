@@ -11,7 +11,7 @@ from .properties import PropertyName
 
 
 class SysFlag:
-    """Bits of a message's system flag: upstream/message-format.md §2."""
+    """Bits of a message's system flag: docs/internals/upstream/message-format.md §2."""
 
     COMPRESSED: Final = 0x1
     MULTI_TAGS: Final = 0x2

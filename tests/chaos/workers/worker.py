@@ -16,7 +16,7 @@ from pathlib import Path
 
 import ledgermq
 from ledgermq import BatchHandler, Hooks, MessageExt, Reject, Retry, sync
-from ledgermq.client.consumer import handler_watch
+from ledgermq.client.consumer.handlers import handler_watch
 
 BLOCK_S = 0.5
 WORK_S = 0.03

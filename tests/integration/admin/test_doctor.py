@@ -2,8 +2,8 @@
 
 import pytest
 
-from ledgermq.admin.commands.doctor import CHECKS, Facts
-from ledgermq.admin.commands.doctor_consumers import notes
+from ledgermq.admin.commands.doctor.command import CHECKS, Facts
+from ledgermq.admin.commands.doctor.consumers import notes
 from ledgermq.base.errors import ConnectError, PeerError, RequestTimeoutError
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.status import BrokerStatus

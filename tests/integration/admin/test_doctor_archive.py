@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import ledgermq.broker.archive.access_check  # noqa: F401 (before `using` replaces its import)
-from ledgermq.admin.commands.doctor_archive import findings
+from ledgermq.admin.commands.doctor.archive import findings
 from ledgermq.client.admin.status import BrokerStatus
 from tests.support.archives import ARCHIVED, uploaded, using
 from tests.support.brokers import Brokers

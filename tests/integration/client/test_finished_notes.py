@@ -7,7 +7,7 @@ import pytest
 
 from ledgermq import Admin, Consumer, Producer
 from ledgermq.broker.state import finished_notes
-from ledgermq.client.consumer.process_queue import ProcessQueue
+from ledgermq.client.consumer.pull.process_queue import ProcessQueue
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import SimpleConsumer, sync
-from ledgermq.client.consumer import pop_inbox, pops
+from ledgermq.client.consumer.pop import pop_inbox, pops
 from tests.support import until
 
 from .test_ordered_workers import opened, running

@@ -1,6 +1,6 @@
 """The reference pages say what the code says. The job `site` also builds the site."""
 
-from manual import reference
+from docgen import reference
 
 
 def test_generated_files_are_current() -> None:

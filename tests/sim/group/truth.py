@@ -198,7 +198,7 @@ def op_in(written: Written) -> Op | None:
 
 
 def _body_of(record: bytes) -> bytes:
-    """Return the body of a record with IPv4 hosts; see upstream/message-format.md §1."""
+    """Return the body of an IPv4 record; see docs/internals/upstream/message-format.md §1."""
     end = _BODY_AT + int.from_bytes(record[_BODY_AT - 4 : _BODY_AT])
     return record[_BODY_AT:end]
 

@@ -6,9 +6,9 @@ import time
 import pytest
 
 from ledgermq.base import budget
-from ledgermq.client.consumer import settlement
+from ledgermq.client.consumer.pull import settlement
+from ledgermq.client.consumer.pull.settlement import Settlement
 from ledgermq.client.consumer.push_consumer import Consumer
-from ledgermq.client.consumer.settlement import Settlement
 from ledgermq.client.errors import ClientClosed, InvalidArgument
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until

@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from ledgermq.base.clock import wall_ms
-from ledgermq.client.consumer import assignment as assignment_module
-from ledgermq.client.consumer import member as member_module
+from ledgermq.client.consumer.pull import assignment as assignment_module
+from ledgermq.client.consumer.pull import member as member_module
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure
 from ledgermq.remoting.codes import RequestCode, ResponseCode

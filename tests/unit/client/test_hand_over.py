@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ledgermq import Consumer, MessageExt, Reject
-from ledgermq.client.consumer import member as member_module
+from ledgermq.client.consumer.pull import member as member_module
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
 from tests.support import until

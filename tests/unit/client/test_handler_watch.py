@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from ledgermq import Consumer, InvalidArgument, MessageExt, MessageQueue, Retry, sync
-from ledgermq.client.consumer import assignment, handler_watch
+from ledgermq.client.consumer.handlers import handler_watch
+from ledgermq.client.consumer.pull import assignment
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until
 

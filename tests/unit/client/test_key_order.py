@@ -6,9 +6,10 @@ from collections import defaultdict
 import pytest
 
 from ledgermq.base.tasks import cancel_all
-from ledgermq.client.consumer import handler_watch, member
+from ledgermq.client.consumer.handlers import handler_watch
+from ledgermq.client.consumer.pull import member
+from ledgermq.client.consumer.pull.queue_locks import QueueLocks
 from ledgermq.client.consumer.push_consumer import Consumer
-from ledgermq.client.consumer.queue_locks import QueueLocks
 from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until

@@ -10,7 +10,7 @@ from types import CodeType
 
 import pytest
 
-from ledgermq.client.consumer.loop_exit import Outcome, outcome_of
+from ledgermq.client.consumer.handlers.loop_exit import Outcome, outcome_of
 
 
 class Watched:

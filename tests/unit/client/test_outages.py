@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ledgermq import Consumer, Reject, TransactionProducer
-from ledgermq.client.consumer import assignment, member
+from ledgermq.client.consumer.pull import assignment, member
 from ledgermq.client.routing import instance
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.client.consumer.process_queue import ProcessQueue
+from ledgermq.client.consumer.pull.process_queue import ProcessQueue
 
 from .builders import message, queue
 

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from ledgermq.client.consumer import member as member_module
-from ledgermq.client.consumer.assignment import Assignment
+from ledgermq.client.consumer.pull import member as member_module
+from ledgermq.client.consumer.pull.assignment import Assignment
 from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.errors import (
     BrokerRefused,

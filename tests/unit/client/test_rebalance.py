@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.client.consumer.rebalance import allocate
+from ledgermq.client.consumer.pull.rebalance import allocate
 
 from .builders import queue
 

@@ -12,14 +12,14 @@ from ledgermq.broker.config.load import KEYS
 from .blocks import Block, blocks_of
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("upstream/*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 # A file or folder as texts name it, between backquotes.
 NAMED = re.compile(
     r"`((?:docs|conf|bin|tests|examples|broker|client|dledger|remoting|namesrv|proxy|admin|local|store)"
     r"/[\w./*-]*|[\w-]+\.(?:sh|md|toml))`"
 )
 # How comments cite: a page or an ADR by its path, and a section by its number or title behind it.
-CITED_PAGE = re.compile(r"\b(?:docs|upstream)/[\w/-]+(?:\.md)?")
+CITED_PAGE = re.compile(r"\bdocs/[\w/-]+(?:\.md)?")
 CITED_SECTION = re.compile(r"([\w/-]+\.md)(?:\s\u00a7(\d+(?:\.\d+)?)|, \"([\w ]+)\")")
 MODULE = re.compile(r"`([\w/]+\.(?:py|pyx|pxd))`")
 CONTRIBUTOR_PAGES = {"architecture", "extending", "formats", "glossary", "testing"}

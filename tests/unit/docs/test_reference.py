@@ -5,8 +5,8 @@ import tomllib
 
 import pytest
 
-from manual import limits, reference
-from manual.reference import ROOT
+from docgen import limits, reference
+from docgen.reference import ROOT
 
 # A name in quotes that looks like an environment variable of ours.
 VARIABLE = re.compile(r'"((?:LEDGERMQ|ROCKETMQ)_[A-Z_]+|[A-Z]+_(?:PORT|ADDR\w*|ROOT|CONF|OPT))"')
@@ -18,7 +18,7 @@ def test_every_variable_of_the_source_is_described() -> None:
     files = [file for folder in [ROOT / "ledgermq", *folders] for file in folder.rglob("*.py")]
     used = {name for file in files for name in VARIABLE.findall(file.read_text())}
     assert "NAMESRV_ADDR" in used
-    assert not used - described, "add them to manual/variables.toml"
+    assert not used - described, "add them to docgen/variables.toml"
 
 
 def test_every_program_and_option_is_described() -> None:

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.client.consumer.renewal import RenewalQueue
+from ledgermq.client.consumer.pop.renewal import RenewalQueue
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.receipts import Receipt, new_renewals, renew_last

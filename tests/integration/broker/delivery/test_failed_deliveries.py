@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.client.consumer.pop_handle import count_deliveries, decode_popped
+from ledgermq.client.consumer.pop.pop_handle import count_deliveries, decode_popped
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request

@@ -3,7 +3,7 @@
 import pytest
 
 from ledgermq import Admin, Consumer, Producer
-from ledgermq.admin.commands import doctor
+from ledgermq.admin.commands.doctor import command as doctor
 from ledgermq.client.admin.messages import by_offset_id
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError

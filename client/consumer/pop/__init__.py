@@ -1,0 +1,1 @@
+"""Leases messages: pops, renewals and settlements."""

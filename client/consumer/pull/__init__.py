@@ -1,0 +1,1 @@
+"""Reads queues as a member of a group: assignments, locks, offsets and retries."""

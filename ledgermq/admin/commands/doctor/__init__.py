@@ -1,0 +1,1 @@
+"""`doctor`: the command, and its checks by subject."""
