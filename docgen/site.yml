@@ -43,17 +43,19 @@ plugins:
 nav:
   - Getting started: [index.md, installation.md, quickstart.md]
   - Guides:
-      - Programs: [python.md, celery.md, clients.md, keys.md, leases.md, chaos.md]
+      - Programs: [python.md, celery.md, clients.md, keys.md, lite.md, leases.md, chaos.md]
       - Clusters:
           [deploy.md, containers.md, security.md, failover.md, relay.md, operate.md, scale.md,
            archive.md, site-loss.md, migrate.md, troubleshooting.md]
   - Concepts: [concepts.md, guarantees.md, performance.md]
   - Reference:
       [reference/commands.md, reference/python-api.md, config.md, reference/environment.md,
-       reference/metrics.md, reference/limits.md, reference/topics.md, reference/celery-transport.md,
+       reference/metrics.md, reference/limits.md, reference/topics.md, reference/python-clients.md,
+       reference/keys.md, reference/lite-topics.md, reference/leases.md,
+       reference/celery-transport.md,
        reference/access-control.md, reference/group-address.md, reference/helm-chart.md,
        reference/recovery.md, reference/migration.md, reference/differences.md,
-       reference/grpc-leases.md, reference/mixed-versions.md, changelog.md]
+       reference/mixed-versions.md, changelog.md]
   - Internals:
       - contributing.md
       - security-policy.md

@@ -13,10 +13,10 @@ class Manual(Enum):
     KILL_REPEATS = "guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
     ORDERED_TO_POPS = "clients.md", "hands pops only the offset of its slowest key"
     LOST_NOTE = "reference/recovery.md", "repeated if the leader changes during the hand-over"
-    POLLED_QUEUE_MOVES = "python.md", "A queue that moves to or from it repeats its uncommitted"
+    POLLED_QUEUE_MOVES = "reference/python-clients.md", "to or from it repeats its uncommitted"
     NO_RETRIES = "clients.md", "read no retries; these stay in the lag"
     RESIZE = "scale.md", "**new messages can overtake the backlog of their key**"
-    SPLIT_KEYS = "keys.md", "`mqadmin doctor` names the topic for an hour"
+    SPLIT_KEYS = "reference/keys.md", "`mqadmin doctor` names the topic for an hour"
     UNORDERED_CUT = "guarantees.md", "keep each key in order for ordered consumers"
 
 
