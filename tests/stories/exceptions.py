@@ -7,14 +7,14 @@ from typing import NamedTuple
 class Manual(Enum):
     """A page below docs/, and its words."""
 
-    RETRY_ELSEWHERE = "failover.md", "It may then be stored twice."
+    RETRY_ELSEWHERE = "reference/failover.md", "It may then be stored twice."
     KEYS_WAIT = "scale.md", "While a whole broker group is down, sends of its keys time out"
     OUTAGE = "python.md", "During an outage, `send` retries until its `timeout`"
     KILL_REPEATS = "guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
-    ORDERED_TO_POPS = "clients.md", "hands pops only the offset of its slowest key"
+    ORDERED_TO_POPS = "reference/clients.md", "hands pops only the offset of its slowest key"
     LOST_NOTE = "reference/recovery.md", "repeated if the leader changes during the hand-over"
     POLLED_QUEUE_MOVES = "reference/python-clients.md", "to or from it repeats its uncommitted"
-    NO_RETRIES = "clients.md", "read no retries; these stay in the lag"
+    NO_RETRIES = "reference/clients.md", "read no retries; these stay in the lag"
     RESIZE = "scale.md", "**new messages can overtake the backlog of their key**"
     SPLIT_KEYS = "reference/keys.md", "`mqadmin doctor` names the topic for an hour"
     UNORDERED_CUT = "guarantees.md", "keep each key in order for ordered consumers"

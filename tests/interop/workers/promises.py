@@ -1,4 +1,4 @@
-"""The rows of the table: what docs/keys.md promises. A docstring is its row in docs/clients.md."""
+"""What docs/keys.md promises. Each docstring is a row of the table in docs/reference/clients.md."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,4 @@
-"""The table of promises in docs/clients.md has the real results of the official gRPC clients.
+"""The table in docs/reference/clients.md has the real results of the official gRPC clients.
 
 A test runs some rows for all libraries, with groups by key and with lite topics, side by side.
 """
@@ -47,7 +47,7 @@ def applies(row: promises.Row, library: Library, *, is_lite: bool) -> bool:
 
 
 def documented(row: promises.Row, library: Library, *, is_lite: bool) -> str:
-    page = (ROOT / "docs/clients.md").read_text("utf-8")
+    page = (ROOT / "docs/reference/clients.md").read_text("utf-8")
     lines = page[page.index("| Promise |") :].partition("\n\n")[0].splitlines()
     head, *table = ([cell.strip() for cell in line.strip("|").split("|")] for line in lines)
     (cells,) = (cells for cells in table if f"{cells[0]}." == row.__doc__)
