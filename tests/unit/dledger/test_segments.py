@@ -2,6 +2,7 @@
 
 import errno
 import os
+import platform
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -9,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.dledger.errors import CallerError, DiskFullError, StorageError
+from ledgermq.dledger.nowait import find_read
 from ledgermq.dledger.store.segments import Segments
 from tests.support.disks import FaultyDisk
 from tests.unit.dledger.logs import overwrite
@@ -203,6 +205,21 @@ def test_read_nowait_returns_recent_writes(tmp_path: Path) -> None:
     s.write(7, b"abc")
     assert s.read_nowait(7, 3) in (b"abc", None)  # None: the file system cannot tell
     s.close()
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+def test_a_python_without_the_flag_reads_without_waiting(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
+    read, buffer = find_read(), bytearray(9)
+    with pytest.raises(OSError, match="Bad file"):
+        read(-1, buffer, 0)
+    with (tmp_path / "log").open("w+b", buffering=0) as file:
+        os.pwrite(file.fileno(), b"abc", 5 << 30)
+        try:
+            assert buffer[: read(file.fileno(), buffer, 5 << 30)] == b"abc"
+        except OSError as e:
+            if e.errno != errno.EOPNOTSUPP:  # the file system cannot tell
+                raise
 
 
 def test_new_file_is_synced_only_with_next_sync(tmp_path: Path) -> None:
