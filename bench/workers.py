@@ -3,7 +3,7 @@
 python -m bench.workers [--rows 'by-key*'] [--handler-ms 0 5] [--rounds 3] [--seconds 2]
 
 Consumers have their default settings. ledgermq's three brokers fsync, and NATS's three do not.
-The rows `nats*` need Go, or --nats-server, and `pip install nats-py`.
+The row `nats` needs Go, or --nats-server, and `pip install nats-py`.
 """
 
 import asyncio
@@ -54,9 +54,10 @@ ROWS = {
         "one-key": Row(module.SimpleConsumer, keys=1, is_ordered=True),
     }.items()
     for has_batches in (False, True)
+    if has_batches or row.keys > 1  # bench/lone.py has the single messages of one key
 }
 # The value is `max_ack_pending`.
-NATS_ROWS = {"nats": 1000, "nats-one-key": 1}
+NATS_ROWS = {"nats": 1000}
 
 
 class Meter:
