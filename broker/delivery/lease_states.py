@@ -8,12 +8,9 @@ docs/adr/0012-leases.md has the reasons.
 from enum import Enum, IntEnum, auto
 from typing import Final, NamedTuple
 
-from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.headers.pop import FREE_EXPIRIES
 
-# So many leases of a message may expire in a row without a report, and use up no retry.
-FREE_EXPIRIES: Final = 3
 _MAX_ERROR_BYTES: Final = 200
-_DEFAULT_RETRIES: Final = SubscriptionGroupConfig().retry_max_times
 
 
 class Report(Enum):
@@ -111,13 +108,6 @@ class History(NamedTuple):
             times = "once" if self.expiries == 1 else f"{self.expiries} times in a row"
             return f"its consumer has crashed or lost its lease {times}"
         return self.error
-
-
-def retry_limit(of_group: int, of_consumer: int | None) -> int:
-    """Return the retries of an unordered pop: the lower limit, unless the group has its default."""
-    if of_consumer is None:
-        return of_group
-    return of_consumer if of_group == _DEFAULT_RETRIES else min(of_group, of_consumer)
 
 
 def error_line(text: str | None) -> str:

@@ -83,6 +83,8 @@ OF_ANY_STALL: Final[StallRules] = (
     Rule(lambda s: s.is_within_timeout and s.has_failed_often, CONFIRM, Kind.RETRIED_MESSAGE),
     Rule(lambda s: s.is_within_timeout and s.has_waited, 0, _FINE),
     Rule(lambda s: s.is_within_timeout, 0, IN_TIME),
+    Rule(lambda s: s.is_in_new_batch and s.has_failed_often, CONFIRM, Kind.RETRIED_MESSAGE),
+    Rule(lambda s: s.is_in_new_batch, 0, _FINE),
     Rule(lambda s: not s.group.moves and s.obstacle.full_disk, CONFIRM, Kind.FULL_DISK),
 )
 OF_ORDERED_POPS: Final[StallRules] = (

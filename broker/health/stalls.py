@@ -135,7 +135,7 @@ class Stall:
     @property
     def failures(self) -> int:
         """The failed deliveries of the message, as far as they are known."""
-        return self.queue.lease_failures or (self.handler.failures if self.handler else 0)
+        return max(self.queue.lease_failures or 0, self.handler.failures if self.handler else 0)
 
     @property
     def runs_long(self) -> bool:
@@ -147,6 +147,11 @@ class Stall:
     def is_within_timeout(self) -> bool:
         """Whether a handler has the message, and has not run for its own timeout yet."""
         return self.handler is not None and self.handler.running_ms < self.handler.timeout_ms
+
+    @property
+    def is_in_new_batch(self) -> bool:
+        """Whether its batch has started recently; it may have been collected for long."""
+        return self.handler is not None and self.handler.batch_size > 1 and not self.runs_long
 
     @property
     def has_failed_often(self) -> bool:
@@ -214,6 +219,7 @@ class Stall:
         cause.offset, cause.broker_name = queue.head, self.group.facts.broker_name
         if kind in _OF_HOLDERS:
             cause.clients = self._holders()
+            cause.batch_size = self.handler.batch_size if self.handler else 1
         match kind:
             case Kind.VANISHED_LOCK:
                 cause.clients = [self.obstacle.lock]

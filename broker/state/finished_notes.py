@@ -23,6 +23,8 @@ class FinishedNotes:
 
     def __init__(self) -> None:
         self._notes: dict[_Key, Finished] = {}
+        # The client that has got a note, and has not unlocked since.
+        self._readers: dict[_Key, str] = {}
         self._size = 0
 
     def put(self, key: _Key, note: Finished) -> None:
@@ -34,11 +36,20 @@ class FinishedNotes:
         while self._size > MAX_MESSAGES:
             self._drop(next(iter(self._notes)))
 
-    def locked(self, key: _Key) -> Finished | None:
-        """Return the note for a queue's holder. It is kept, because the response may be lost."""
-        if self._notes.get(key) is _RESET:
+    def locked(self, key: _Key, client: str) -> Finished | None:
+        """Return the note for a queue's holder. It is kept, because the response may be lost.
+
+        A holder that has vanished may have repeated a part of a key's messages, so its note goes.
+        """
+        note = self._notes.get(key)
+        if note is _RESET or (note and self._readers.setdefault(key, client) != client):
             self._drop(key)
         return self._notes.get(key)
+
+    def unlocked(self, key: _Key, client: str) -> None:
+        """Record that a holder has left; it has replaced its note if that is outdated."""
+        if self._readers.get(key) == client:
+            del self._readers[key]
 
     def committed(self, key: _Key, offset: int) -> None:
         """Drop the note of another offset: a consumer that returns to it wants all messages."""
@@ -59,5 +70,6 @@ class FinishedNotes:
         self.reset([key for key in self._notes if key[0] == group])
 
     def _drop(self, key: _Key) -> None:
+        self._readers.pop(key, None)
         if note := self._notes.pop(key, None):
             self._size -= len(note.messages) + _OVERHEAD

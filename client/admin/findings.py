@@ -173,6 +173,23 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "To use them, add queues (mqadmin help spreadTopic), or let the group pop",
     ),
 }
+# They replace the texts above if the message is one of a batch.
+_OF_BATCHES: Final[dict[str, tuple[str, str, str]]] = {
+    Kind.BLOCKING_MESSAGE: (
+        "is stuck on {topic}: a batch does not end",
+        "Any of its messages may be the cause. An ordered batch holds all its keys until it ends,"
+        " and handler_timeout cannot end a blocking one",
+        "Give the call that hangs a timeout of its own, and restart the client. If the batch needs"
+        " this long, set the group's health.max.wait. The client's stacks: mqadmin consumerStatus"
+        " -g {group} -i {client} -s",
+    ),
+    Kind.RETRIED_MESSAGE: (
+        "is stuck on {topic}: its batch handler keeps failing",
+        "While no call succeeds, the worker backs off and keeps its batches",
+        "Find the error in the consumer's log, such as a database that is down. For invalid"
+        " messages, raise Reject",
+    ),
+}
 _SKIP_KEY: Final = (
     "Only these keys wait. Fix their handler, or give it a timeout. To dead-letter the oldest"
     " message: mqadmin skipKey -g {group} -t {topic} -k {key}"
@@ -289,7 +306,8 @@ def _shell_word(text: str) -> str:
 
 
 def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
-    problem, why, repair = _TEXTS.get(cause.kind, _NEWER)
+    texts = _TEXTS | _OF_BATCHES if cause.batch_size > 1 else _TEXTS
+    problem, why, repair = texts.get(cause.kind, _NEWER)
     cause = replace(cause, clients=list(map(short_name, cause.clients)))
     # A client chooses its id, and an operator may paste the command into a shell.
     client = _shell_word(cause.clients[0]) if cause.clients else "<client id>"
@@ -335,6 +353,7 @@ def _evidence(cause: Cause) -> list[str]:
         f"{cause.broker_name} has such messages" * bool(cause.since_ms),
         f"the oldest stuck keys: {', '.join(map(repr, cause.stuck_keys))}" * bool(cause.stuck_keys),
         f"the message {' '.join(filter(None, message))}" if any(message) else "",
+        f"it is one of {cause.batch_size} that the handler has" * (cause.batch_size > 1),
         f"{cause.failures} deliveries have failed" if cause.failures else "",
         f"it may be removed {removal}" if cause.kind == Kind.RETENTION else "",
         clients and f"client{'s' * (len(cause.clients) > 1)} {clients}",

@@ -103,6 +103,10 @@ def check_outcome(handler: object, outcome: object, subject: Subject | None = No
         WrongType: its own body has not run, because a decorator or a class hides its `yield`.
     """
     if isinstance(subject, list) and isinstance(outcome, list | tuple):
+        if unstarted := [each for each in outcome if _is_unstarted(each)]:
+            for coroutine in unstarted:
+                coroutine.close()
+            raise WrongType("a list of coroutines that have not run", "Await them in the handler")
         for each in filter(None, outcome):
             check_outcome(handler, each)
     if isinstance(outcome, Retry | Reject):
@@ -116,6 +120,11 @@ def check_outcome(handler: object, outcome: object, subject: Subject | None = No
     if outcome is False or is_doubtful or pending is not None:
         name = getattr(handler, "__qualname__", type(handler).__qualname__)
         _warn_of(name, "False" if outcome is False else f"a {type(outcome).__name__}")
+
+
+def _is_unstarted(outcome: Any) -> bool:
+    is_coroutine = inspect.iscoroutine(outcome)
+    return is_coroutine and inspect.getcoroutinestate(outcome) == inspect.CORO_CREATED
 
 
 def _has_yield(function: object) -> bool:

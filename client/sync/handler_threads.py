@@ -92,8 +92,7 @@ class HandlerThreads:
 
     async def finish(self, _drain_timeout_s: float) -> None:
         """Wait until a thread has ended."""
-        batch_size = self._batches.handler.max_size if self._batches else 1
-        with self._handoff.inbox.demand(len(self._loops), batch_size):
+        with (self._batches or self._handoff.inbox).demand(len(self._loops)):
             await self._ended.wait()
 
     def cancel(self) -> None:

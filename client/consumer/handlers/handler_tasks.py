@@ -43,9 +43,8 @@ class HandlerTasks:
 
     async def finish(self, drain_timeout_s: float) -> None:
         """Wait for the workers; if this task is cancelled, let them finish their messages."""
-        batch_size = self._batches.handler.max_size if self._batches else 1
         try:
-            with self._messages.inbox.demand(len(self._workers), batch_size):
+            with (self._batches or self._messages.inbox).demand(len(self._workers)):
                 await asyncio.wait(self._workers, return_when=asyncio.FIRST_EXCEPTION)
         except asyncio.CancelledError:
             self._stopping = True

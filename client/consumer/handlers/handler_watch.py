@@ -1,6 +1,7 @@
 """Finds messages that stay with the application for too long, and lets their queues go on."""
 
 import asyncio
+from collections import defaultdict
 from itertools import islice
 from time import monotonic
 from typing import Any, NamedTuple
@@ -54,15 +55,22 @@ class HandlerWatch:
 
     def _handlers(self, with_stacks: bool) -> list[HandlerInfo]:
         """Describe the oldest messages in progress, and the oldest that wait for their delay."""
-        found, now_s = [], monotonic()
-        for key, entry in islice(self._in_progress.copy().items(), MAX_HANDLERS):
-            (received, owner), seen = entry, self._seen.get(key)
-            since_s = seen.since_s if seen and seen.entry is entry else now_s
-            found.append(self._work.report(received))
-            found[-1].running_ms = int((now_s - since_s) * 1000)
-            found[-1].timeout_ms = reported_ms(self._timeout_s)
-            found[-1].stack = stack_of(owner) if with_stacks else None
-        return [*found, *islice(self._work.report_waiting(), MAX_HANDLERS)]
+        work, now_s = self._work, monotonic()
+        calls = defaultdict(list)
+        for key, entry in self._in_progress.copy().items():
+            calls[entry[1] if entry[1] in work.on_expiry else key].append(entry)
+        found = []
+        for entries in islice(calls.values(), MAX_HANDLERS):
+            seen = self._seen.get(id(entries[0][0].message))
+            since_s = seen.since_s if seen and seen.entry is entries[0] else now_s
+            found += work.report_batch(
+                [received for received, _ in entries],
+                running_ms=int((now_s - since_s) * 1000),
+                timeout_ms=reported_ms(self._timeout_s),
+                stack=stack_of(entries[0][1]) if with_stacks else None,
+            )
+        found += islice(work.report_waiting(), MAX_HANDLERS)
+        return found + [info for report in work.batch_reports for info in report()]
 
     async def run(self) -> None:
         """Check all messages in progress periodically, until cancelled."""

@@ -37,7 +37,7 @@ class Inbox(Generic[D]):
         self.collect: Callable[[], None] = lambda: None
         self.handlers: Callable[[bool], list[HandlerInfo]] = lambda _with_stacks: []
 
-    def demand(self, concurrency: int, batch_size: int) -> AbstractContextManager[None]:
+    def demand(self, concurrency: int, batch_size: int = 1) -> AbstractContextManager[None]:
         """Return a block during which further workers take up to `batch_size` messages each."""
         del concurrency, batch_size
         return nullcontext()
@@ -48,6 +48,17 @@ class Inbox(Generic[D]):
     def put_back(self, batch: list[D]) -> None:
         """Make the messages of a batch the next ones again."""
         self.ready.put_back(batch)
+
+    def is_exhausted_by(self, batch: list[D]) -> bool:
+        """Return whether a backlog can be read only after this batch is acknowledged."""
+        del batch
+        return False
+
+    async def give_back(self, batch: list[D]) -> None:
+        """Let other workers have ready messages, because every handler hangs; it costs no retry.
+
+        Leased messages need no such call: `Admission` returns them.
+        """
 
     def stop_delivery(self) -> None:
         """Deliver no further message; those that were delivered can still be acknowledged."""

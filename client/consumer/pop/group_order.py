@@ -1,6 +1,7 @@
 """Gives a new consumer group the attributes that its consumer needs, and checks an existing one."""
 
 from collections.abc import Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -10,6 +11,15 @@ from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.client import GroupRequest, PutGroupRequest
+
+
+async def read_group(
+    calls: QueueCalls, group: str, source: MessageQueue, timeout_ms: int
+) -> SubscriptionGroupConfig:
+    """Return the settings of a consumer group at the broker group of a source."""
+    code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=group)
+    reply = await calls.ask("read the consumer group", source, code, header, timeout_ms)
+    return SubscriptionGroupConfig.decode(reply.body)
 
 
 async def ensure_attributes(
@@ -26,12 +36,7 @@ async def ensure_attributes(
     Raises:
         InvalidArgument: it is in use, and has other attributes.
     """
-
-    async def read() -> SubscriptionGroupConfig:
-        code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=group)
-        reply = await calls.ask("read the consumer group", source, code, header, timeout_ms)
-        return SubscriptionGroupConfig.decode(reply.body)
-
+    read = partial(read_group, calls, group, source, timeout_ms)
     settings = await read()
     if wanted.items() <= settings.attributes.items():
         return

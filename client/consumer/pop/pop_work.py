@@ -9,8 +9,8 @@ from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
 from ledgermq.client.consumer.handler import Subject
 from ledgermq.client.consumer.handlers.pacer import Pacer
+from ledgermq.client.consumer.handlers.retry_rules import RetryRules, summary
 from ledgermq.client.consumer.handlers.work import Work
-from ledgermq.client.consumer.pull.settlement import RetryRules, summary
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.bodies.consumer import HandlerInfo
@@ -36,10 +36,9 @@ class PopWork(Work[Leased]):
         self, pops: Pops, lease_ms: int, rules: RetryRules, hooks: Iterable[Hooks]
     ) -> None:
         stats = ConsumerStats()
-        super().__init__(PopInbox(pops, lease_ms, stats), stats, hooks)
+        super().__init__(PopInbox(pops, lease_ms, stats), rules, stats, hooks)
         self._pops = pops
         self._leases = self.inbox.leases
-        self._rules = rules
         self._pacer = Pacer(min(_MAX_BLOCKED_MS, lease_ms // 10), self._catch_up)
 
     @override
@@ -92,18 +91,16 @@ class PopWork(Work[Leased]):
 
     @override
     async def _acknowledge_early(self, received: Leased) -> None:
-        self._leases.acknowledge(received)
-        if request := self._leases.settling.get(received):
-            await asyncio.wait([request])
+        await self._leases.acknowledge_now(received)
 
     @override
     async def _settle_failure(self, received: Leased, error: BaseException | None) -> None:
-        what, plan = self.describe(received), self._rules.plan(received.message, error)
+        what, plan = self.describe(received), self.rules.plan(received.message, error)
         if received.held.is_done:
             log.warning("%s failed after it was settled or lost", what, exc_info=error)
             return
         if error is not None:
-            self._rules.log(what, received.message, error, plan)
+            self.rules.log(what, received.message, error, plan)
         if plan.dead:
             self._leases.dead_letter(received, summary(error))
         else:
@@ -141,7 +138,7 @@ class PopWork(Work[Leased]):
     async def close(self) -> None:
         try:
             self.inbox.collect()
-            for leased in list(self.inbox.unfinished):
+            for leased in list(self.inbox.admission.unfinished):
                 self.inbox.release(leased)
             self._pops.stop()
             if self._is_settling() or self._pops.is_stopping:

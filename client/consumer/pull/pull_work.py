@@ -37,7 +37,7 @@ class PullWork(Work[Received]):
         timeout_ms: int,
         hooks: Iterable[Hooks],
     ) -> None:
-        super().__init__(member, stats, hooks)
+        super().__init__(member, settlement.rules, stats, hooks)
         self._member = member
         self._timeout_ms = timeout_ms
         self._settlement = settlement

@@ -1,19 +1,16 @@
-"""Decides whether and when a failed message is delivered again."""
+"""Sends the failed messages of a consumer that pulls back, or delivers them again itself."""
 
 import asyncio
-import logging
 from bisect import bisect_left
 from collections.abc import Callable
 from time import monotonic
-from traceback import format_exception_only
-from typing import NamedTuple
 
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import wait_up_to
-from ledgermq.client.decisions import DELAY_LEVELS_S, Reject, Retry
+from ledgermq.client.consumer.handlers.retry_rules import MAX_LOCAL_DELAY_S, RetryRules, summary
+from ledgermq.client.decisions import DELAY_LEVELS_S
 from ledgermq.client.errors import ClientError
 from ledgermq.client.stats import ConsumerStats
-from ledgermq.remoting.message import MessageExt
 
 from .assignment import Received
 from .member import Member
@@ -21,62 +18,9 @@ from .process_queue import ProcessQueue
 
 log = get_logger(__name__)
 
-# Up to this delay a message waits in this process, longer ones at the broker.
-MAX_LOCAL_DELAY_S = 30.0
-# Limits the power of two; after this many doublings every practical delay is over the maximum.
-_MAX_DOUBLINGS = 15
 # If a message cannot be sent back, this consumer delivers it again itself after this time.
 _REDELIVER_S = 5.0
 _DEAD_LETTER_LEVEL = -1
-_MAX_ERROR_CHARS = 300
-
-
-class _Plan(NamedTuple):
-    """What to do with a failed message.
-
-    Attributes:
-        delay_s: before the next delivery.
-        dead: there is none; the message goes to the dead-letter topic.
-    """
-
-    delay_s: float
-    dead: bool = False
-
-
-class RetryRules(NamedTuple):
-    """The arguments of a consumer that decide about failed messages.
-
-    Attributes:
-        max_retries: the maximum number of deliveries after the first one.
-        retry_delay_s: the delay before the first retry; it doubles with each failure.
-    """
-
-    group: str
-    max_retries: int
-    retry_delay_s: float
-
-    def plan(self, message: MessageExt, error: BaseException | None) -> _Plan:
-        """Decide about a message whose handler has raised `error`."""
-        failures = message.reconsume_times
-        if isinstance(error, Reject) or failures >= self.max_retries:
-            return _Plan(0, dead=True)
-        if isinstance(error, Retry) and error.delay is not None:
-            return _Plan(error.delay)
-        delay_s = self.retry_delay_s * 2.0 ** min(failures, _MAX_DOUBLINGS)
-        return _Plan(min(delay_s, MAX_LOCAL_DELAY_S))
-
-    def log(self, what: str, message: MessageExt, error: BaseException, plan: _Plan) -> None:
-        """Log a failure and its plan; `what` names the message."""
-        following = f"the next one follows in {plan.delay_s:g} s"
-        if plan.dead:
-            following = f"it goes to the topic %DLQ%{self.group}"
-        text = "%s: delivery %d of %d ended with %r; %s"
-        deliveries = message.reconsume_times + 1, self.max_retries + 1
-        decided = isinstance(error, Retry | Reject)
-        level = logging.INFO if isinstance(error, Retry) and not plan.dead else logging.WARNING
-        log.log(
-            level, text, what, *deliveries, error, following, exc_info=None if decided else error
-        )
 
 
 class Settlement:
@@ -96,7 +40,7 @@ class Settlement:
         self, member: Member, rules: RetryRules, timeout_ms: int, stats: ConsumerStats
     ) -> None:
         self._member = member
-        self._rules = rules
+        self.rules = rules
         self._timeout_ms = timeout_ms
         self._stats = stats
         self.sending = 0
@@ -128,9 +72,9 @@ class Settlement:
                 )
             self._member.ready.end_iteration(received)
             return
-        plan = self._rules.plan(received.message, error)
+        plan = self.rules.plan(received.message, error)
         if error is not None:
-            self._rules.log(describe(received), received.message, error, plan)
+            self.rules.log(describe(received), received.message, error, plan)
         if plan.dead:
             await self._send_back(received, _DEAD_LETTER_LEVEL, summary(error))
         elif self._member.ready.is_ordered:  # later messages with its key must wait for it
@@ -181,7 +125,7 @@ class Settlement:
         try:
             await self._member.calls.send_back(
                 received.message,
-                self._rules.max_retries,
+                self.rules.max_retries,
                 self._timeout_ms,
                 delay_level,
                 error=error,
@@ -229,15 +173,6 @@ class Settlement:
 def _level(delay_s: float) -> int:
     """Return the first delay level that is not shorter than a delay."""
     return bisect_left(DELAY_LEVELS_S, delay_s) + 1
-
-
-def summary(error: BaseException | None) -> str | None:
-    """Return the type and the text of an error in one short line."""
-    if error is None:
-        return None
-    text = format_exception_only(error)[-1 if isinstance(error, SyntaxError) else 0]
-    line = " ".join(text.removeprefix(f"{type(error).__module__}.").split())
-    return line.encode(errors="replace").decode()[:_MAX_ERROR_CHARS]
 
 
 def describe(received: Received) -> str:

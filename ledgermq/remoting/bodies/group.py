@@ -157,3 +157,13 @@ class DelayOffsetTable(Body):
 
     offset_table: dict[int, int] = {}
     data_version: DataVersion = msgspec.field(default_factory=DataVersion)
+
+
+_DEFAULT_RETRIES: Final = SubscriptionGroupConfig().retry_max_times
+
+
+def retry_limit(of_group: int, of_consumer: int | None) -> int:
+    """Return the retries of an unordered pop: the lower limit, unless the group has its default."""
+    if of_consumer is None:
+        return of_group
+    return of_consumer if of_group == _DEFAULT_RETRIES else min(of_group, of_consumer)

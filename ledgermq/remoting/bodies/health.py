@@ -71,6 +71,7 @@ class Cause(Body):
         detail: further evidence, in English.
         stuck_keys: of a group that is ordered by key, the oldest first.
         since_ms: the store time of the first skipped message.
+        batch_size: the number of messages that a batch handler has, including that message.
     """
 
     kind: str = ""
@@ -88,6 +89,7 @@ class Cause(Body):
     detail: str = ""
     stuck_keys: list[str] = []
     since_ms: int = 0
+    batch_size: int = 1
 
 
 class GroupReport(Body):

@@ -11,8 +11,8 @@ from itertools import product
 
 import pytest
 
-from ledgermq import BatchHandler, Consumer, Hooks, Reject, SimpleConsumer, sync
-from ledgermq.errors import BrokerRefused, InvalidArgument
+from ledgermq import BatchHandler, Consumer, Hooks, Reader, Reject, Retry, SimpleConsumer, sync
+from ledgermq.errors import BrokerRefused, ClientError, InvalidArgument
 from tests.support import until
 
 from .test_ordered_workers import opened
@@ -109,6 +109,81 @@ async def test_a_timeout_counts_only_for_the_message_that_hangs(tmp_path, kind) 
             assert [letter[:2] for letter in await shop.dead_letters()] == [(b"b", 1)]
             await shop.saw("a#0 c#0 d#0")
             may_end.set()
+
+
+@pytest.mark.thorough
+@each_kind
+async def test_an_outage_costs_few_calls_and_no_dead_letter(tmp_path, kind, ordered) -> None:
+    def insert(messages) -> None:
+        calls_s.append(time.monotonic())
+        if calls_s[-1] < calls_s[0] + 1:
+            raise ConnectionError
+        done.extend(bodies(messages))
+
+    calls_s, done, sent = [], [], [f"{chr(97 + n % 26)}{n:03}" for n in range(260)]
+    async with opened(tmp_path) as shop:
+        await shop.send(" ".join(sent))
+        async with running(shop.consumer(kind, ordered=ordered, max_retries=1), insert):
+            await until(lambda: len(done) >= len(sent))
+    assert sorted(done, key=lambda body: body[0] if ordered else body) == sorted(sent)
+    assert sum(at_s < calls_s[0] + 1 for at_s in calls_s) < 40
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_batch_waits_after_retry_and_delays_neither_others_nor_a_stop(tmp_path, kind):
+    def upload(messages):
+        calls.append(bodies(messages))
+        return Retry(delay=600) if "a" in calls[-1] else None
+
+    calls = []
+    async with opened(tmp_path) as shop:
+        await shop.send("a b")
+        async with running(shop.consumer(kind, concurrency=1), upload, max_size=2):
+            await until(lambda: calls)
+            await shop.send("c")
+            await until(lambda: ["c"] in calls)
+        assert calls == [["a", "b"], ["c"]]
+        async with running(shop.consumer(kind), lambda messages: [*map(shop.see, messages)]):
+            await shop.saw("a#0 b#0")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("kind", KINDS[2:])
+async def test_a_batch_leaves_a_worker_whose_only_thread_hangs(tmp_path, kind, monkeypatch):
+    monkeypatch.setattr("ledgermq.client.consumer.pop.admission.PART_STALL_S", 0.2)
+    monkeypatch.setattr("ledgermq.client.consumer.handlers.batches._HUNG_S", 0.2)
+    may_end = threading.Event()
+    async with opened(tmp_path) as shop, Reader(shop.where) as reader:
+        await shop.send("a b c")
+        hung = shop.consumer(kind, ordered=False, concurrency=1, handler_timeout=0.2, max_retries=0)
+
+        async def stored_again() -> bool:
+            with suppress(ClientError):
+                queues = await reader.queues("%RETRY%G" if kind is sync.Consumer else "%RETRY%G_T")
+                return await reader.max_offset(queues[0]) >= 3
+
+        async with running(hung, lambda all_: may_end.wait(60) and [*map(shop.see, all_)]):
+            await until(stored_again)
+            may_end.set()
+            await shop.saw("a#0 a#0 b#0 b#0 c#0 c#0")
+
+
+@pytest.mark.thorough
+async def test_a_batch_that_exceeds_the_cache_does_not_wait(tmp_path) -> None:
+    async with opened(tmp_path) as shop:
+        await shop.producer.send_batch("T", ["x"] * 300)
+        consumer = shop.consumer(Consumer, ordered=False, max_cached_messages=50)
+        async with running(consumer, len, max_size=1000, max_wait=600):
+            await until(lambda: consumer.stats.acknowledged >= 250)
+
+
+@pytest.mark.thorough
+async def test_a_list_of_coroutines_acknowledges_nothing(tmp_path) -> None:
+    async with opened(tmp_path) as shop:
+        await shop.send("a")
+        async with running(shop.consumer(max_retries=0), lambda _: [asyncio.sleep(0)]):
+            assert "list of coroutines" in (await shop.dead_letters())[0][2]
 
 
 EXITING_WORKER = """

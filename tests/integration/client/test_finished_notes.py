@@ -42,14 +42,14 @@ class Scene:
         await self.ask(request(15, ext | more))
 
     @asynccontextmanager
-    async def worker(self, hangs=lambda n: n == 0, tags="*"):
+    async def worker(self, hangs=lambda n: n == 0, tags="*", **more):
         async def handle(message) -> None:
             if hangs(number := int(message.body)):
                 await asyncio.Event().wait()
             done.append(number)
 
         done = []
-        options = {"ordered": True, "start": "earliest", "drain_timeout": 0.01}
+        options = {"ordered": True, "start": "earliest", "drain_timeout": 0.01} | more
         async with Consumer("CG", {"T": tags}, self.where, **options) as consumer:
             running = asyncio.create_task(consumer.run(handle))
             yield consumer, done
@@ -142,6 +142,23 @@ async def test_a_wider_filter_leaves_no_key_at_an_older_message(scene):
     await scene.fill([6, 7, 8], key="same")
     await scene.finish(4, tags="a")
     assert await scene.rest() == [0, 1, 3, 5, 7, 8]
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_a_wider_filter_that_ends_early_leaves_no_key_at_an_older_message(scene, is_killed):
+    await scene.fill([7], key="same")
+    await scene.fill(range(9, 200, 2))
+    await scene.fill([200], key="same")
+    assert 200 in await scene.finish(3, tags="a")
+    async with scene.worker(lambda n: n != 7, max_cached_messages=10) as (consumer, done):
+        await until(lambda: done)
+        if is_killed:
+            consumer._member._locks.unlock_all = lambda: asyncio.sleep(0)
+    if is_killed:
+        async with scene.worker(lambda _: False, tags="a") as (_, done):
+            await until(lambda: 200 in done, 90)
+    else:
+        assert 200 in await scene.rest()
 
 
 @pytest.mark.parametrize("reader", ["older member", "pops by key"])

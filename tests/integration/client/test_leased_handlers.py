@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import SimpleConsumer, sync
-from ledgermq.client.consumer.pop import pop_inbox, pops
+from ledgermq.client.consumer.pop import admission, pops
 from tests.support import until
 
 from .test_ordered_workers import opened, running
@@ -38,7 +38,7 @@ async def test_suspects_run_alone(tmp_path: Path, monkeypatch, hangs: bool) -> N
 
     held: dict[str, set[str]] = {}
     monkeypatch.setattr(pops, "expiries_of", expiries_of)
-    monkeypatch.setattr(pop_inbox, "_PATIENCE_S", 2 if hangs else 60)
+    monkeypatch.setattr(admission, "PATIENCE_S", 2 if hangs else 60)
     async with opened(tmp_path) as shop:
         await shop.send("a b x y c")
         consumer = shop.consumer(concurrency=2, drain_timeout=0)

@@ -277,3 +277,13 @@ async def test_a_message_that_crashes_its_worker_becomes_a_dead_letter(tmp_path:
             command = sys.executable, "-c", CRASHING_WORKER, shop.where
             assert await (await asyncio.create_subprocess_exec(*command)).wait() == code
         assert [letter[:2] for letter in await shop.dead_letters()] == [(b"a1", 2)]
+
+
+@pytest.mark.thorough
+async def test_keys_of_a_normal_topic_leave_the_group_usable(tmp_path: Path) -> None:
+    async with opened(tmp_path) as shop:
+        await shop.send("a")
+        with pytest.raises(BrokerRefused, match="no lite topic"):
+            await shop.consumer(keys=["a"]).start()
+        async with running(shop.consumer(), shop.see):
+            await shop.saw("a#0")
