@@ -9,7 +9,8 @@ from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError, StorageError
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.queues.queue_table import QueueRow, folder_name
+from ledgermq.broker.queues.queue_table import QueueRow
+from ledgermq.broker.queues.topic_folders import HASHED, hashed_name
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.parts.base import Offsets
@@ -130,10 +131,12 @@ class Startup:
     def _rows_in_files(self, pos: int) -> list[QueueRow]:
         folder = self._config.consume_queue_dir
         for row in self._known_rows():
-            where = folder / folder_name(row.topic) / str(row.queue_id)
+            where = folder / self._queues.folders.name_of(row.topic) / str(row.queue_id)
             if row.min_offset < row.max_offset and not self._disk.names(where):
                 raise StorageError(f"{where} is missing")
         found = self._read_rows(pos)
+        if unknown := [row.topic for row in found if row.topic.startswith(HASHED)]:
+            raise StorageError(f"{folder / unknown[0]} belongs to no known topic")
         queues = {(row.topic, row.queue_id) for row in found}
         # A queue whose messages have all expired may have no file; its offsets continue.
         return found + [
@@ -155,7 +158,7 @@ class Startup:
 
     def _read_rows(self, pos: int) -> list[QueueRow]:
         """Bounds of the queues from their files, up to `pos` of the log."""
-        config, names = self._config, {folder_name(name): name for name in self._metadata.topics}
+        config, names = self._config, {hashed_name(name): name for name in self._metadata.topics}
         size = config.mapped_file_size_consume_queue
         found = rows_in(config.consume_queue_dir, size, self._disk, pos)
         return [row._replace(topic=names.get(row.topic, row.topic)) for row in found]
