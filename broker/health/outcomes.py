@@ -27,6 +27,7 @@ class Totals(Struct, gc=False):
         is_given_back: the newest retries are messages that a consumer has not handled.
         delivered: the messages that this node has sent to its members.
         committed: the sum of its offsets.
+        uncommitted: the pulled messages among `first` and `again` that may still fail; it can fall.
     """
 
     shape: int
@@ -37,6 +38,7 @@ class Totals(Struct, gc=False):
     is_given_back: bool = False
     delivered: int = 0
     committed: int = 0
+    uncommitted: int = 0
 
 
 class _Growth(NamedTuple):
@@ -47,6 +49,7 @@ class _Growth(NamedTuple):
     again: int
     retries: int
     dead: int
+    uncommitted_before: int
 
 
 @dataclass(slots=True)
@@ -59,6 +62,7 @@ class Outcomes:
 
     totals: Totals | None = None
     _has_changed: bool = False
+    _is_failing: bool = False
     _recent: list[_Growth] = field(default_factory=list)
     _failed_ms: int | None = None
     # When the group got its first message after its last commit.
@@ -82,19 +86,20 @@ class Outcomes:
                 0 if totals.is_given_back else totals.retries - before.retries,
                 totals.dead - before.dead,
             )
-            self._add_growth(_Growth(now.ms, *(max(count, 0) for count in grown)), now)
+            first, again, retries, dead = (max(count, 0) for count in grown)
+            self._add_growth(_Growth(now.ms, first, again, retries, dead, before.uncommitted), now)
         elif totals.dead > before.dead and (delivered := totals.delivered - before.delivered) > 0:
             dead = min(totals.dead - before.dead, delivered)
-            self._add_growth(_Growth(now.ms, delivered, 0, 0, dead), now)
+            self._add_growth(_Growth(now.ms, delivered, 0, 0, dead, before.uncommitted), now)
 
     def _add_growth(self, growth: _Growth, now: Now) -> None:
         recent = self._recent
         if growth.retries or growth.dead:
             self._failed_ms = now.ms
         elif self._failed_ms is not None and now.has_passed(_FORGET, self._failed_ms):
-            self._failed_ms = None
+            self._failed_ms, self._is_failing = None, False
             recent.clear()
-        if not any(growth[1:]):
+        if not (growth.first or growth.again or growth.retries or growth.dead):
             return
         recent.append(growth)
         messages = sum(one.first for one in recent)
@@ -116,14 +121,17 @@ class Outcomes:
         """Return the evidence that most recent deliveries fail; "" if they do not.
 
         Retries count only while the group has a backlog: without one, they have succeeded.
+        Uncommitted pulls have no known outcome, so they neither start nor end a finding.
         """
-        if self._failed_ms is None:
+        if self._failed_ms is None or self.totals is None:
             return ""
-        _, first, again, retries, dead = map(sum, zip(*self._recent, strict=True))
+        _, first, again, retries, dead, _ = map(sum, zip(*self._recent, strict=True))
         failed = retries + dead
-        succeeded = max(first + again - failed, 0)
+        undecided = self.totals.uncommitted - min(one.uncommitted_before for one in self._recent)
+        succeeded = max(first + again - failed - (max(undecided, 0) if self._is_failing else 0), 0)
         is_failing = dead > succeeded or (has_backlog and failed > _FAILED_PER_SUCCESS * succeeded)
-        if first < MIN_MESSAGES or not is_failing:
+        self._is_failing = is_failing and (self._is_failing or first >= MIN_MESSAGES)
+        if not self._is_failing:
             return ""
         return (
             f"{failed} of the last {failed + succeeded} deliveries have failed, and {dead} messages"

@@ -379,6 +379,23 @@ def test_outcomes(growths, has_backlog, is_failing) -> None:
     assert bool(outcomes.failures(has_backlog=has_backlog)) == is_failing
 
 
+@pytest.mark.parametrize(
+    ("surveys", "verdicts"),
+    [
+        ([(12, 0, 12, 0), (12, 12, 12, 12), (12, 12, 24, 0)], [True, True, True]),
+        ([(12, 0, 12, 0), (12, 12, 12, 12), (12, 12, 12, 0)], [True, True, False]),
+        ([(500, 0, 1, 500)], [False]),
+        ([(12, 12 * n, 12 * n + 12, 0) for n in range(130)], [True] * 130),
+    ],
+    ids=["retries fail", "retries succeed", "a late commit", "no new messages"],
+)
+def test_only_successes_end_a_finding(surveys, verdicts) -> None:
+    outcomes = Outcomes(Totals(0))
+    for number, (*totals, uncommitted) in enumerate(surveys):
+        outcomes.add(Totals(0, *totals, uncommitted=uncommitted), at(5 * number))
+        assert bool(outcomes.failures(has_backlog=True)) == verdicts[number]
+
+
 @pytest.mark.parametrize("later", [{"shape": 1}, {"shape": 0, "is_given_back": True}])
 def test_another_topic_or_unhandled_messages_are_no_failures(later) -> None:
     outcomes = Outcomes()
