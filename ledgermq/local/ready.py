@@ -20,12 +20,14 @@ from ledgermq.proxy.config import relay_keys
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.route import (
+    CATCH_UP_S,
     COMMIT_INDEX,
     DURABLE_INDEX,
     FENCED,
     LEADER,
     NO_VOTE,
     NODE,
+    SYNC_S,
     WAITING_FOR,
     KVTable,
     link_problem,
@@ -46,9 +48,6 @@ _PORTS = {
     "relay": ("remotingListenPort", 8080),
 }
 _ANY_ROUTE = RouteRequest(topic=DEFAULT_TOPIC)
-_CATCH_UP_S = 1.0
-# Clients wait 3 s for a send.
-_SYNC_S = 2.5
 _PAUSE_S = 0.05
 _KEYS_HINT = (
     ". Its own files must have keys that it accepts: innerClientAuthenticationCredentials, or an"
@@ -181,8 +180,8 @@ def _lag(
         return f"{problem}: see mqadmin doctor"
     wanted, start_s = int(leader.get(COMMIT_INDEX, 0)), time.monotonic()
     for key, limit_s, problem in (
-        (COMMIT_INDEX, _CATCH_UP_S, "is {} entries behind its leader"),
-        (DURABLE_INDEX, _SYNC_S, "has not synced {} committed entries in time: check its disk"),
+        (COMMIT_INDEX, CATCH_UP_S, "is {} entries behind its leader"),
+        (DURABLE_INDEX, SYNC_S, "has not synced {} committed entries in time: check its disk"),
     ):
         # Masters and older releases do not report these indexes.
         while (behind := wanted - int(state.get(key, wanted))) > 0:

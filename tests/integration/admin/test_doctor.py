@@ -1,14 +1,25 @@
 """`mqadmin doctor`: each finding, provoked by what servers answer."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
+from ledgermq.admin.commands.doctor import command
 from ledgermq.admin.commands.doctor.command import CHECKS, Facts
 from ledgermq.admin.commands.doctor.consumers import notes
 from ledgermq.base.errors import ConnectError, PeerError, RequestTimeoutError
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
-from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
+from ledgermq.remoting.bodies.route import (
+    COMMIT_INDEX,
+    DURABLE_INDEX,
+    BrokerData,
+    ClusterInfo,
+    QueueData,
+    TopicRouteData,
+)
+from ledgermq.remoting.bodies.route import LEADER as LEADER_KEY
 from tests.support import free_ports, until
 from tests.support.brokers import Brokers
 
@@ -302,3 +313,18 @@ def test_members_that_stand_by_are_a_note_while_their_group_keeps_up():
 
     assert not [finding for check in CHECKS for finding in check(known)]
     assert "The group cg has more members than queues" in next(notes(known.consumers))
+
+
+async def test_only_a_slow_node_that_is_not_ready_forbids_restarts(monkeypatch):
+    monkeypatch.setattr(command, "CATCH_UP_S", 0.01)
+    monkeypatch.setattr(command, "SYNC_S", 0.02)
+    slow = {"dLegerSlow": "n1 at h:1: its fsyncs take 500 ms", "dLegerSelfId": "n0"}
+    behind = UP | {"dLegerSelfId": "n1", LEADER_KEY: LEADER, COMMIT_INDEX: "5", DURABLE_INDEX: "5"}
+    statuses = {LEADER: UP | slow | {COMMIT_INDEX: "7"}, FOLLOWER: behind}
+    for reached in [], [COMMIT_INDEX], [COMMIT_INDEX, DURABLE_INDEX]:
+        later = {FOLLOWER: BrokerStatus(behind | dict.fromkeys(reached, "7"))}
+        monkeypatch.setattr(command, "runtime_infos", AsyncMock(return_value=later))
+        facts = facts_of(**WHOLE | {"statuses": statuses})
+        await command._add_slow_but_ready(AsyncMock(), facts, *facts.groups())
+        [found] = command.slow_nodes(facts)
+        assert ("Restart no other node" in found.repair) == (DURABLE_INDEX not in reached)

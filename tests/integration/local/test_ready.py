@@ -144,7 +144,7 @@ async def test_slow_nodes_are_ready_while_commits_can_rely_on_them(
 async def test_node_with_a_hung_fsync_is_not_ready(
     tmp_path: Path, proc: Path, monkeypatch: pytest.MonkeyPatch, leads: bool
 ) -> None:
-    monkeypatch.setattr(ready, "_SYNC_S", 0.2)
+    monkeypatch.setattr(ready, "SYNC_S", 0.2)
     async with Brokers(tmp_path, nodes=3, flush_disk_type="SYNC_FLUSH") as group:
         await group.create_topic("T")
         await until(lambda: all(app.log.core.votes for app in group.apps.values()))
