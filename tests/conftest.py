@@ -16,6 +16,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from ledgermq.base.net.open_files import raise_file_limit
+
 pytest_plugins = ["tests.support.staggering", "tests.support.tracebacks"]
 
 _IN_CI = os.environ.get("CI") == "true"
@@ -34,6 +36,9 @@ _PROGRAMS = {
 
 for _name in [name for name in os.environ if _PRODUCT_VARIABLES.fullmatch(name)]:
     del os.environ[_name]
+
+# As each server does; macOS allows only 256 files by default.
+raise_file_limit()
 
 settings.register_profile(
     "any machine",

@@ -37,3 +37,21 @@ jobs:
       # The checkout belongs to another user, and tests ask git for its files.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: ${{ matrix.command }}
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 30
+    # It blocks no change until it has passed on a real Mac.
+    continue-on-error: true
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      # With CI=true, the tests that need Linux would fail instead of being skipped.
+      - run: CI=false ./test.sh
+      - if: ${{ !cancelled() }}
+        run: |
+          brew install toxiproxy
+          for a in 127.0.0.2 127.0.1.1 127.0.1.2 127.0.1.3; do sudo ifconfig lo0 alias "$a" up; done
+          ./fast-try.sh chaos

@@ -1,5 +1,6 @@
 """The guides' drill: kill the leader under load, lose nothing, continue, and restart it."""
 
+import shutil
 import subprocess
 import sys
 import time
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import sync
+from ledgermq.process.port_users import users_of
 from tests.chaos.load import Load, load_loop, longest_gap_ms
 from tests.chaos.reading import missing
 from tests.support import wait_until
@@ -34,24 +36,6 @@ def cluster_list(cluster: Cluster) -> dict[str, str]:
     return {row[3]: row[2] for row in rows}
 
 
-def pid_listening_on(port: int) -> int:
-    """Return the pid of the process that listens on a port, as the guide does with `lsof -i`."""
-    inodes = set()
-    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
-        for line in Path(table).read_text().splitlines()[1:]:
-            fields = line.split()
-            if int(fields[1].rsplit(":", 1)[1], 16) == port and fields[3] == "0A":
-                inodes.add(f"socket:[{fields[9]}]")
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            links = [str(fd.readlink()) for fd in (process / "fd").iterdir()]
-        except OSError:
-            continue
-        if inodes & set(links):
-            return int(process.name)
-    raise AssertionError(f"no process listens on {port}")
-
-
 def catch_up(cluster: Cluster, node: Node, load: Load) -> None:
     """Restart the killed node; check that it is a follower and has the earlier messages."""
     before = load.acked()
@@ -68,7 +52,8 @@ def test_killed_leader(tmp_path: Path) -> None:
         with load_loop(cluster.name_server, tmp_path / "acked.jsonl") as load:
             load.wait_for_more(1000)
             leader = wait_until(cluster.leader, what="a leader")
-            assert pid_listening_on(leader.port) == leader.pid
+            if Path("/proc/net/tcp").exists() or shutil.which("lsof"):
+                assert f"pid {leader.pid} (" in users_of(leader.port)
             killed_ms = time.time_ns() // 1_000_000
             cluster.kill9(leader)
             load.wait_for_more(2000)

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import os
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -121,7 +122,12 @@ async def stop_listening(servers: list[Listener]) -> None:
 
 
 def port_trouble(host: str, port: int) -> str:
-    """Return why `listen` would fail at this moment, or ""."""
+    """Return why `listen` would fail at this moment, or would not get local clients; else ""."""
+    if host in EVERY_ADDRESS:
+        # With SO_REUSEADDR, macOS binds all addresses beside another program's 127.0.0.1.
+        in_use = os.strerror(errno.EADDRINUSE)
+        if port_trouble("127.0.0.1", port) == in_use:
+            return in_use
     probes: list[socket.socket] = []
     try:
         for address in EVERY_ADDRESS if host in EVERY_ADDRESS else (host,):

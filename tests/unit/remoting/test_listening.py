@@ -203,3 +203,16 @@ async def test_accepts_again_after_running_out_of_files(monkeypatch, caplog):
             await until(lambda: "Too many open files" in caplog.text)
         await until(lambda: server.connections)
         await server.close()
+
+
+def test_a_port_is_taken_where_all_addresses_can_be_bound_beside_one(monkeypatch) -> None:
+    create, port = socket.create_server, reserve_port()
+
+    def as_on_macos(address, **options) -> socket.socket:
+        is_wildcard = address[0] in listening.EVERY_ADDRESS
+        return socket.socket() if is_wildcard else create(address, **options)
+
+    monkeypatch.setattr(socket, "create_server", as_on_macos)
+    with create(("127.0.0.1", port)):
+        assert listening.port_trouble("0.0.0.0", port) == os.strerror(errno.EADDRINUSE)
+    assert listening.port_trouble("0.0.0.0", port) == ""

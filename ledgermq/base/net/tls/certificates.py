@@ -17,6 +17,8 @@ Side = Literal["server", "client"]
 
 _NEW_TEST_CERTIFICATE: Final = (
     *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"),
+    # The LibreSSL of macOS would write the curve's parameters, which Java rejects.
+    *("-pkeyopt", "ec_param_enc:named_curve"),
     *("-nodes", "-days", "3650", "-subj", "/CN=ledgermq test mode"),
 )
 # The two times of a certificate, each with its type and length: UTCTime or GeneralizedTime.

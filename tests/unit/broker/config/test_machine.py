@@ -270,7 +270,8 @@ def test_detects_a_port_in_use() -> None:
         trouble = f"{os.strerror(errno.EADDRINUSE)} by pid {os.getpid()} ("
         assert here.port_trouble("127.0.0.1", port).startswith(trouble)
         assert here.port_trouble("0.0.0.0", port).startswith(trouble)
-        assert here.port_trouble("127.0.0.2", port) == ""
+        if here.has_address("127.0.0.2"):  # not on macOS
+            assert here.port_trouble("127.0.0.2", port) == ""
     assert here.port_trouble("0.0.0.0", port) == ""
 
 
