@@ -1,5 +1,6 @@
 """Errors of producers and consumers; each message names the cause and the next step. No I/O."""
 
+import re
 import shlex
 
 from ledgermq.base.errors import CallerError, LedgerMQError, PeerError
@@ -186,15 +187,19 @@ class BrokerRefused(ClientError):
         )
 
 
+# For a code with many causes, and for a remark that names a command.
+_AS_THE_REASON_SAYS = "Correct that, then try again"
+# The remarks about a closed topic or consumer group, which name no next step.
+_CLOSED = re.compile(r"the topic\[|subscription group no permission|the consumer group \S+ may not")
 _REFUSAL_STEPS = {
     2: "The broker is busy or not the leader: send slower, or check mqadmin clusterList",
     13: "The broker refuses this message: correct it as the reason says, then send it again",
     14: "The broker is stopping, full or not the leader: check its disk and mqadmin clusterList",
-    16: "No permission: open the topic or group (mqadmin updateTopic -p, updateSubGroup -s)",
+    16: _AS_THE_REASON_SAYS,
     17: "Create the topic: mqadmin updateTopic",
     23: 'Write the subscription as "*" or "TagA || TagB", or correct the filter',
     26: "Create the group: mqadmin updateSubGroup; or correct its name",
-    29: "Check the name of the topic, the queue id and the other arguments",
+    29: _AS_THE_REASON_SAYS,
 }
 # The same for NO_PERMISSION errors whose remark starts with this text.
 _DENIAL_STEPS = {
@@ -215,9 +220,15 @@ _DENIAL_STEPS = {
 
 
 def _next_step(code: int, remark: str) -> str:
-    denials = _DENIAL_STEPS.items() if code == ResponseCode.NO_PERMISSION else ()
-    found = next((step for begin, step in denials if remark.startswith(begin)), None)
-    return found or _REFUSAL_STEPS.get(code, "See the server's log for details")
+    if code == ResponseCode.NO_PERMISSION:
+        if _CLOSED.match(remark):
+            return "Open the topic or group: mqadmin updateTopic -p, updateSubGroup -s"
+        for begin, step in _DENIAL_STEPS.items():
+            if remark.startswith(begin):
+                return step
+    if "mqadmin " in remark:
+        return _AS_THE_REASON_SAYS
+    return _REFUSAL_STEPS.get(code, "See the server's log for details")
 
 
 class RequestFailed(ClientError):

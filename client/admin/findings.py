@@ -86,8 +86,8 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     ),
     Kind.RETRIED_MESSAGE: (
         "retries a message of {topic} again and again",
-        "Its handler fails each time. An ordered queue waits until the message succeeds or is"
-        " dead-lettered",
+        "Its handler fails each time. Messages that must follow it in order wait until it succeeds"
+        " or is dead-lettered",
         "Find the message id in the consumer's log, and fix the handler, or let it dead-letter such"
         " a message (Python: raise Reject)",
     ),

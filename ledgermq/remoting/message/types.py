@@ -114,12 +114,13 @@ class ClientPart:
         `reply`.
 
         Raises:
-            CallerError: the message does not come from a `Consumer`.
+            CallerError: the message does not come from a handler or a loop.
         """
         if not hasattr(self, "acknowledger"):
             raise CallerError(
-                "only a message that a Consumer delivers can be acknowledged; a PullConsumer"
-                " commits all that it has polled: await consumer.commit()"
+                "only a message in a handler or a consumer's loop can be acknowledged this way."
+                " After SimpleConsumer.receive, call consumer.ack(message); after"
+                " PullConsumer.poll, call consumer.commit()"
             )
         return self.acknowledger(self)
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ledgermq import Admin
 from ledgermq.client.admin import updates
+from ledgermq.client.admin.updates import Update
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode
@@ -203,3 +204,10 @@ async def test_rule_keeps_its_source_addresses(name_server, groups):
     result = await admin("updateAcl -s User:shop -r Topic:T -a Pub,Sub -d Allow -i", "")
     assert await addresses() == {"Topic:T": [], "Topic:U": []}
     assert "sourceIps 10.0.0.0/8 -> (all)" in result.err
+
+
+@pytest.mark.parametrize("change", ["+order.by=key", "order.by=key"])
+def test_an_attribute_needs_no_sign(change: str) -> None:
+    group = SubscriptionGroupConfig(group_name="G", attributes={"order.by": "queue"})
+    assert list(Update(group, group).differences([change])) == ["order.by queue -> key"]
+    assert Update(None, group).inherited([change]) == []

@@ -98,6 +98,6 @@ async def test_ack_of_a_copy_names_the_next_step(cluster):
     cluster.put("T", 0, b"x")
     async with consumer(cluster) as c:
         async for message in c:
-            with pytest.raises(CallerError, match=r"await consumer\.commit"):
+            with pytest.raises(CallerError, match=r"consumer\.ack.*consumer\.commit"):
                 copy.copy(message).ack()
             break

@@ -33,7 +33,7 @@ CASES = [
         id="timeout, not stored",
     ),
     pytest.param(
-        e.BrokerRefused("h:1", 16, "no write"),
+        e.BrokerRefused("h:1", 16, "the topic[T] has no write"),
         ["h:1", "CODE: 16", "no write", "updateTopic -p"],
         id="refused",
     ),
@@ -119,6 +119,8 @@ def test_send_many_failed_counts_and_shows_the_first():
         ("User:shop is disabled.", "mqadmin getUser"),
         ("only TLS connections are served here", "docs/security.md"),
         ("the topic[T] sending message is forbidden", "mqadmin updateTopic -p"),
+        ("the consumer group G may not consume", "updateSubGroup -s"),
+        ("recall failed: recallMessageEnable=false", "Correct that"),
     ],
 )
 def test_the_next_step_after_a_denial_is_the_one_that_helps(remark: str, step: str) -> None:
