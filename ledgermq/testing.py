@@ -130,14 +130,17 @@ class SyncCluster:
         """Store the newest `count` messages of a topic again, as a client's retry does.
 
         A copy has the id, keys and body of its original, and another offset. Returns their number.
+        In an ordered topic it copies only those that are the last of their key, to keep the order.
 
         Raises:
-            TrialError: the topic has no message within 10 s, or a late copy would reorder it: it
-                has the type FIFO, messages that were sent by key, or an ordered consumer.
+            TrialError: the topic has no message within 10 s, or it is ordered, and the key got
+                another message during this call.
         """
         if not isinstance(count, int) or count < 1:
             raise TrialError(f"count={count!r} is not a number of messages. Give 1 or more.")
-        return self._inject(lambda t, _: len(list(redelivery.store_twice(t, topic, count))))
+        return self._inject(
+            lambda t, _: len(list(redelivery.store_twice(t, topic, count, is_quiet=True)))
+        )
 
     def rebalance(self, group: str, seconds: float | timedelta = 1.0) -> None:
         """Join a consumer group, hold a share of its queues for `seconds`, and leave.

@@ -13,6 +13,7 @@ from ledgermq.client.errors import ClientError
 from .cluster import Cluster
 from .errors import TrialError
 from .layout import Node
+from .typed import next_command
 
 # A slowed process gets 5 % of the time. Its pauses are too short for an election timeout.
 _PAUSED_S, _RUNNING_S = 0.38, 0.02
@@ -50,8 +51,14 @@ def run(cluster: Cluster, group: str, tell: Callable[[str], None]) -> None:
     The messages go to the topic that has the group's name; an idle group replaces no slow leader.
 
     Raises:
-        TrialError: the group has no leader, accepts no message, or keeps the slow leader.
+        TrialError: the group lacks a node or a leader, accepts no message, or keeps its leader.
     """
+    if down := [n.name for n in cluster.nodes if n.group == group and not cluster.pid(n)]:
+        start = next_command(cluster.settings, "start", cluster.settings.deployment)
+        raise TrialError(
+            f"{group} lacks {' and '.join(down)}, and replaces a slow leader only while its other"
+            f" nodes run. First: {start}"
+        )
     node = cluster.require_leader(group)
     try:
         with sync.Producer("slow-leader", cluster.settings.name_server) as producer:

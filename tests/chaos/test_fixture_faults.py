@@ -4,12 +4,14 @@ import asyncio
 import os
 from contextlib import closing
 from datetime import timedelta
+from itertools import islice
 from typing import Any
 
 import pytest
 
 from ledgermq import Admin, Consumer, Producer, SimpleConsumer, sync
 from ledgermq.errors import WrongType
+from ledgermq.local.chaos import redelivery
 from ledgermq.local.cluster import wait_for
 from ledgermq.local.name_server import Server
 from ledgermq.testing import Cluster, SyncCluster, TrialError
@@ -37,21 +39,27 @@ def test_duplicates(ledgermq_cluster: SyncCluster) -> None:
     assert copy.properties["shop"] == "7"
 
 
-def test_what_production_never_does_is_refused(ledgermq_cluster: SyncCluster) -> None:
+def test_copies_keep_the_order(
+    ledgermq_cluster: SyncCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with sync.Admin() as admin, sync.Producer("shop") as producer:
-        admin.create_topic("Steps", attributes={"message.type": "FIFO"})
-        admin.create_topic("Orders")
-        producer.send("Orders", "order 1")
-        producer.send("Keyed", "step 1", key="customer 7")
-    with pytest.raises(TrialError, match="reorder the topic Keyed: it is sent by key"):
-        ledgermq_cluster.store_twice("Keyed")
-    with pytest.raises(TrialError, match="reorder the topic Steps: its type is FIFO"):
-        ledgermq_cluster.store_twice("Steps")
-    with (
-        sync.Consumer("stock", "Orders", ordered=True),
-        pytest.raises(TrialError, match="stock consumes in order"),
-    ):
-        ledgermq_cluster.store_twice("Orders")
+        admin.create_topic("Steps", queues=1, attributes={"message.type": "FIFO"})
+        admin.create_topic("Orders", queues=1)
+        for step in ("a1", "b1", "a2"):
+            producer.send("Steps", step, key=step[0])
+            producer.send("Orders", step)
+        for topic, copies in {"Steps": [b"b1", b"a2"], "Orders": [b"a2"]}.items():
+            with sync.Consumer(topic, topic, ordered=True, start="earliest") as consumer:
+                assert ledgermq_cluster.store_twice(topic, 3) == len(copies)
+                assert [m.body for m in islice(consumer, 3, 3 + len(copies))] == copies
+
+        def overtaken(*arguments: Any, send_again: Any = redelivery._send_again) -> Any:
+            producer.send("Steps", "a3", key="a")
+            return send_again(*arguments)
+
+        monkeypatch.setattr(redelivery, "_send_again", overtaken)
+        with pytest.raises(TrialError, match="came between a message and its copy"):
+            ledgermq_cluster.store_twice("Steps")
     with pytest.raises(TrialError, match="ledgermq_grpc_cluster"):
         ledgermq_cluster.kill_proxy()
 

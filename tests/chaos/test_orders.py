@@ -52,7 +52,8 @@ def test_the_bug_is_found(tmp_path: Path, bug: str, seed: int) -> None:
 def test_the_correct_service_passes(tmp_path: Path, seed: int) -> None:
     code, found = run_service(tmp_path, "ledgermq chaos", seed)
     program = found["program"]
-    assert (code, program["verdict"], program["warnings"]) == (0, "passed", [])
+    assert (code, program["verdict"]) == (0, "passed")
+    assert all(text.startswith("the run lacked '") for text in program["warnings"])
     states = [each["state"] for each in program["situations"]]
     # One process sends to both topics, so a failed send may be that of either.
     assert states == ["tested", "tested", "cannot know", "tested", "tested"]

@@ -11,6 +11,7 @@ import pytest
 
 from ledgermq import sync, testing
 from ledgermq.local.chaos.audit import read_audit
+from ledgermq.local.chaos.plan import DRILL
 from ledgermq.local.chaos.watch import Watch
 from tests.support.cluster import ROOT
 
@@ -111,6 +112,21 @@ def shop(tmp_path: Path) -> Path:
     return make_shop(tmp_path)
 
 
+def test_without_a_program_it_runs_three_faults(shop: Path) -> None:
+    done = run(shop, f"ledgermq chaos --toxiproxy {toxiproxy()}")
+    assert done.returncode == 0, done.stderr
+    assert tuple(re.findall(r"\d/3 (.*) \(n\d\)\n.*pause .* ms\n", done.stderr)) == DRILL
+    assert re.search(r"Verdict: passed\n.*report.html\n$", done.stderr)
+    assert report(shop)["program"]["warnings"] == []
+
+
+def test_a_warning_names_the_faults_that_a_run_lacked(shop: Path) -> None:
+    done = run(shop, "ledgermq chaos --faults 1 --seed 1 -- python orders.py")
+    [lacked] = re.findall(r"WARNING: the run lacked (.*)", done.stderr)
+    [injected] = re.findall(r"1/1 (.*) \(", done.stderr)
+    assert set(re.findall(r"'(.*?)'", lacked)) & {*DRILL, injected} == set(DRILL) - {injected}
+
+
 def test_a_duplicate_shows_the_naive_handler(shop: Path) -> None:
     only = "--only 'deliver again' --only 'store twice' --faults 2 --expect consumed"
     done = run(shop, f"ledgermq chaos {only} -- python examples/payments.py naive --count 80")
@@ -158,10 +174,12 @@ def test_the_repeat_of_a_stored_send_that_failed_is_once(shop: Path, has_toxipro
 def test_the_repeat_after_a_short_timeout_is_once(shop: Path) -> None:
     (shop / "orders.py").write_text(ORDERS.replace('{number}")\n', '{number}", timeout=0.3)\n'))
     only = "--only 'lose responses' --faults 1 --expect once"
-    done = run(shop, f"ledgermq chaos {only} -- python orders.py")
+    done = run(
+        shop, f"env LEDGERMQ_TOXIPROXY_FOLDER=none ledgermq chaos {only} -- python orders.py"
+    )
     assert done.returncode == 0, done.stderr
     assert audit(shop)["topics"]["Orders"]["after_failed_send"] > 1
-    assert "download it from" in done.stderr
+    assert "Install it: " in done.stderr
 
 
 def test_the_time_limit_fails_a_program_without_a_check(shop: Path) -> None:

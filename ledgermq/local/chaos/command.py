@@ -15,10 +15,10 @@ from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.typed import program as typed
 
 from . import faults_network, verdict
-from .faults import KINDS
+from .faults import KINDS, of_cluster
 from .figures import many
 from .findings import CONSUMED, ONCE, TESTED, hits, summary
-from .plan import SERVICE_TIME_LIMIT_S, Plan
+from .plan import DRILL, SERVICE_TIME_LIMIT_S, Plan
 from .record import (
     FOR_PROGRAMS,
     FOR_SERVICES,
@@ -34,8 +34,7 @@ from .toxiproxy_program import SERVER, find_toxiproxy
 
 # Imported because it adds its faults to the catalogue.
 CATALOGUE = (faults_network,)
-# The group has three brokers.
-_OF_CLUSTER = tuple(kind.name for kind in KINDS.values() if kind.least_nodes <= 3)
+_OF_CLUSTER = of_cluster()
 _POSSIBLE = [*FOR_PROGRAMS, *FOR_SERVICES, *_OF_CLUSTER]
 _MAX_SEEDS = 100
 
@@ -110,9 +109,10 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 )  # fmt: skip
 @click.option(
     "--toxiproxy", type=click.Path(exists=True, dir_okay=False, path_type=Path), metavar="FILE",
-    help=f"The program {SERVER}, for network faults; by default the one on the PATH.",
+    help=f"The program {SERVER}, for network faults; by default the one on the PATH, or"
+    " the one that fast-try.sh has built.",
 )  # fmt: skip
-@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
 def chaos(
     *,
     setup: str | None,
@@ -132,12 +132,18 @@ def chaos(
 ) -> None:
     """Run a program on a fresh cluster, inject faults, and audit its traffic.
 
+    Without a program, chaos runs its own load through a partition, slow links and a killed leader,
+    or through each fault of --only. That takes about a minute.
+
     The program finds the name servers in NAMESRV_ADDR, and the endpoint for gRPC clients in
     ROCKETMQ_ENDPOINT. The exit code is the program's, else that of the check. It is 1 instead of 0
     if an --expect fails, if the brokers do not recover from a fault within 60 s, or if no fault hit
     the traffic of a run with --worker or --check.
     """
-    if not shutil.which(command[0]):
+    if not command:
+        options = setup, workers, check, shrinks, no_program_faults, faults
+        kinds = _drill_kinds(kinds, needs_program=any(options))
+    elif not shutil.which(command[0]):
         raise WrongArgumentError(f"There is no program '{command[0]}' to run.")
     if no_program_faults and kinds:
         raise WrongArgumentError("--only names all faults of the run: omit --no-program-faults.")
@@ -158,6 +164,16 @@ def chaos(
     if seeds > 1:
         sys.exit(_run_seeds(plan, seeds, toxiproxy, out, shrinks=shrinks))
     sys.exit(verdict.exit_code(*_run_and_report(plan, toxiproxy, out, shrinks=shrinks)))
+
+
+def _drill_kinds(kinds: tuple[str, ...], *, needs_program: bool) -> tuple[str, ...]:
+    """Return the faults of a run without a user's program."""
+    if needs_program or not set(kinds) <= set(_OF_CLUSTER):
+        raise WrongArgumentError(
+            "These options need your program: add it after --. Without one, chaos runs its own"
+            " load, and --only chooses among the faults of the cluster."
+        )
+    return kinds or DRILL
 
 
 def _run_seeds(plan: Plan, seeds: int, toxiproxy: Path | None, out: Path, *, shrinks: bool) -> int:
@@ -211,7 +227,7 @@ def _run(plan: Plan, toxiproxy: Path | None) -> tuple[RunRecord, ProgramRecord]:
 
 def _command_line(plan: Plan, toxiproxy: Path | None) -> str:
     """Return the command that repeats the faults of a plan; `toxiproxy` as the user named it."""
-    is_cluster_only = plan.kinds == _OF_CLUSTER
+    is_cluster_only = bool(plan.command) and plan.kinds == _OF_CLUSTER
     values = {
         "--seed": [f"{plan.seed:#x}"],
         "--only": () if is_cluster_only else plan.kinds or (),
@@ -225,7 +241,8 @@ def _command_line(plan: Plan, toxiproxy: Path | None) -> str:
     }
     options = [word for name, each in values.items() for v in each if v for word in (name, str(v))]
     options += ["--no-program-faults"] if is_cluster_only else []
-    return f"{typed('ledgermq')} {shlex.join(['chaos', *options, '--', *plan.command])}"
+    options += ["--", *plan.command] if plan.command else []
+    return f"{typed('ledgermq')} {shlex.join(['chaos', *options])}"
 
 
 def _tell_result(record: RunRecord, program: ProgramRecord) -> None:
@@ -243,7 +260,7 @@ def _tell_result(record: RunRecord, program: ProgramRecord) -> None:
             _tell(verdict.bugs_text(failure))
     if verdict.verdict(record, program) == verdict.NOT_TESTED:
         _tell(f"NOT TESTED: {verdict.NO_HIT}")
-    elif program.is_service:
+    else:
         _tell(f"Verdict: {verdict.verdict_text(record, program)}")
 
 
@@ -299,9 +316,9 @@ def _toxiproxy_for(kinds: tuple[str, ...], named: Path | None) -> Path | None:
         if on_links:
             raise WrongArgumentError(f"'{on_links[0]}' is not possible here. {e}") from e
         if not kinds:
-            _tell(f"{e} This run has all other faults.")
+            _tell(f"This run has no network faults. {e}")
         elif LOSE_RESPONSES in kinds:
-            _tell(f"{e} Without it, '{LOSE_RESPONSES}' pauses the followers.")
+            _tell(f"Without toxiproxy, '{LOSE_RESPONSES}' pauses the followers. {e}")
         return None
 
 

@@ -84,6 +84,11 @@ def fault(
     return add
 
 
+def of_cluster() -> tuple[str, ...]:
+    """Return the names of the faults for a group of three brokers."""
+    return tuple(kind.name for kind in KINDS.values() if kind.least_nodes <= 3)
+
+
 def leader(field: Field, rng: Random) -> Node:
     """Return the leader; if another fault prevents an election, a random broker."""
     return field.wait_for_leader(timeout_s=_FIND_LEADER_S) or rng.choice(field.brokers)

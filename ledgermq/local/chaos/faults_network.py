@@ -1,6 +1,8 @@
 """Faults of the links between processes, injected by toxiproxy."""
 
+import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
     from toxiproxy.proxy import Proxy
 
 fault = partial(faults.fault, on_links=True)
+_LEADER_POLL_S = 0.2
 
 
 def _peer_links(field: Field) -> "list[Proxy]":
@@ -157,8 +160,22 @@ def slow_links(field: Field, rng: Random) -> Iterator[Victims]:
     """Delay the leader's traffic with peers and clients by 100 to 150 ms in each direction."""
     node = leader(field, rng)
     links = field.between([node.name], ["clients", *field.names])
-    with poisoned(links, "latency", streams=BOTH_WAYS, latency=rng.randint(100, 150)):
-        yield (node.name,)
+    delayed = partial(poisoned, kind="latency", streams=BOTH_WAYS, latency=rng.randint(100, 150))
+    over = threading.Event()
+
+    def delay_group_address() -> None:
+        """It has its own link, which leads to this node only until another one takes over."""
+        with delayed(field.between(["clients"], [GROUP])):
+            while not over.wait(_LEADER_POLL_S) and field.leader() in (None, node):
+                pass
+
+    with delayed(links), ThreadPoolExecutor(1) as thread:
+        done = thread.submit(delay_group_address)
+        try:
+            yield (node.name,)
+        finally:
+            over.set()
+    done.result()
 
 
 @fault("slow close", least_s=1)

@@ -34,6 +34,11 @@ _PEER_PORTS_ON = 10
 _LOG_LINES = 40
 
 
+def link_host(dialler: str) -> str:
+    """Return the loopback address at which the proxies of a dialling end listen."""
+    return "127.0.0.2" if dialler == CLIENTS else f"127.0.1.{int(dialler[1:]) + 1}"
+
+
 class Field(Cluster):
     """A broker group and two name servers, with a proxy on every link.
 
@@ -110,9 +115,7 @@ class Field(Cluster):
 
     def _host_for(self, dialler: str) -> str:
         """Return the address at which `dialler` reaches all others."""
-        if not self._has_proxies:
-            return HOST
-        return "127.0.0.2" if dialler == CLIENTS else f"127.0.1.{int(dialler[1:]) + 1}"
+        return link_host(dialler) if self._has_proxies else HOST
 
     def _peer_port(self, node: Node) -> int:
         """Return the port at which the other brokers reach a broker."""

@@ -160,6 +160,15 @@ def warnings(record: RunRecord, audit: Audit, kinds: Collection[str] | None) -> 
     return found
 
 
+def lacked(record: RunRecord, audit: Audit, kinds: Collection[str]) -> list[str]:
+    """Return a warning that names those of these faults that never hit the program's traffic."""
+    hit = {fault.kind for fault in (record.faults if audit.incomplete else hits(record, audit))}
+    missed = [f"'{kind}'" for kind in kinds if kind not in hit]
+    if not missed or not has_traffic(audit):
+        return []
+    return [f"the run lacked {', '.join(missed)}; send for longer, or choose faults with --only"]
+
+
 def _why_no_traffic(record: RunRecord, audit: Audit) -> str:
     program = record.program
     if program and (program.own_exit_code or any(each.has_failed for each in program.workers)):

@@ -4,6 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from random import Random
 
 from ledgermq.local.cluster import wait_for
@@ -12,6 +13,7 @@ from ledgermq.local.layout import Node
 
 from .faults import KINDS, Kind, Victims
 from .field import Field
+from .figures import RECOVERY_NS, S, outage_ms
 from .record import DUPLICATES, FAILING_SENDS, MAIN_FAULTS, CatchUp, Fault, RunRecord
 
 TOGETHER = 0.3
@@ -103,6 +105,25 @@ class Nemesis:
                     kinds.append(self._draw())
                 # Never two of a kind at once: two killed leaders would be a majority of three.
                 self.bring(list(dict.fromkeys(kinds)), numbered)
+
+    def run_in_order(self, names: Sequence[str], tell: Callable[[str], None]) -> None:
+        """Inject each of these faults once, for its longest time, and tell the pause of the sends.
+
+        Raises:
+            TrialError: the group did not recover, or a node stopped by itself.
+        """
+        self.halt.wait(RECOVERY_NS / S)
+        for name in names:
+            if self.halt.is_set():
+                return
+            before, kind = len(self._record.faults), KINDS[name]
+            self.bring(
+                [replace(kind, least_s=kind.most_s)],
+                lambda number, what: tell(f"{number}/{len(names)} {what}"),
+            )
+            self.halt.wait(RECOVERY_NS / S)
+            for fault in self._record.faults[before:]:
+                tell(f"    longest pause of the sends: {outage_ms(self._record, fault):,.0f} ms")
 
     def _bring_each_for_program(
         self, goes_on: Callable[[], bool], tell: Callable[[int, str], None], *, may_repeat: bool

@@ -1,9 +1,14 @@
 """The settings of a run of `ledgermq chaos`."""
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 SERVICE_TIME_LIMIT_S = 120
+# The faults of a run without a user's program.
+DRILL = ("leader cut off from its peers", "slow links of the leader", "kill the leader")
+# This file in LEDGERMQ_CHAOS_FOLDER ends `own_load`.
+FAULTS_ENDED = "faults-ended"
 
 
 @dataclass(frozen=True, slots=True)
@@ -11,7 +16,7 @@ class Plan:
     """Settings of a run.
 
     Attributes:
-        command: program and arguments.
+        command: program and arguments; none for `own_load`, which gets each of `kinds` once.
         seed: random seed of the faults and their times.
         faults: number of faults; None: until the program ends.
         kinds: names of the faults; None: all that are possible.
@@ -31,6 +36,11 @@ class Plan:
     check: str | None = None
     time_limit_s: int | None = None
     setup: str | None = None
+
+    @property
+    def program(self) -> tuple[str, ...]:
+        """The command that produces the load."""
+        return self.command or (sys.executable, "-P", "-m", f"{__package__}.own_load")
 
     @property
     def is_service(self) -> bool:

@@ -20,11 +20,12 @@ from .aim import Aim
 from .audit import read_audit
 from .calls import Call
 from .children import Child
+from .faults import KINDS, of_cluster
 from .faults_program import program_faults
 from .faults_service import service_faults
 from .field import CLIENTS, Field
 from .nemesis import RECOVERY_S, Nemesis
-from .plan import Plan
+from .plan import FAULTS_ENDED, Plan
 from .probe import check_log, probing
 from .record import (
     DUPLICATES,
@@ -88,7 +89,7 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
             aim = Aim(traffic, watch, workers)
             nemesis = _nemesis(plan, field, aim, record)
             with ThreadPoolExecutor(1) as thread:
-                faults = thread.submit(nemesis.run, plan.faults, _CALM_S, tell)
+                faults = thread.submit(_inject, plan, nemesis, watch, env, tell)
                 try:
                     _run_program(plan, env, service, aim, program, faults)
                 finally:
@@ -107,11 +108,25 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
     return record
 
 
+def _inject(
+    plan: Plan, nemesis: Nemesis, watch: Watch, env: Mapping[str, str], tell: Callable[[str], None]
+) -> None:
+    """Inject the faults. A user's program ends by itself, and `own_load` after the last one."""
+    if plan.command:
+        nemesis.run(plan.faults, _CALM_S, tell)
+        return
+    watch.await_traffic(nemesis.halt)
+    nemesis.run_in_order(plan.kinds or (), tell)
+    Path(env["LEDGERMQ_CHAOS_FOLDER"], FAULTS_ENDED).touch()
+
+
 def _conclude(
     plan: Plan, record: RunRecord, program: ProgramRecord, workers: Sequence[Worker]
 ) -> None:
     """Add the warnings, and the violations of `--expect`."""
     program.warnings += findings.warnings(record, program.audit, plan.kinds)
+    chosen = of_cluster() if plan.kinds is None else [k for k in plan.kinds if k in KINDS]
+    program.warnings += findings.lacked(record, program.audit, chosen)
     program.warnings += [text for worker in workers for text in sorted(worker.warnings)]
     program.warnings += findings.unchecked(program.audit, plan.expected)
     record.violations += findings.unmet(record, program, plan.expected)
@@ -119,7 +134,7 @@ def _conclude(
 
 def _program_record(plan: Plan) -> ProgramRecord:
     return ProgramRecord(
-        shlex.join(plan.command),
+        shlex.join(plan.program),
         _now(),
         workers=[CommandRecord(f"worker {n}", line) for n, line in enumerate(plan.workers, 1)],
         check=CommandRecord("check", plan.check) if plan.check else None,
@@ -170,7 +185,7 @@ def _run_program(
     """Run the program; end it at the time limit, after Ctrl-C, and when the run has failed."""
     own_group = plan.is_service or plan.time_limit_s is not None
     program.begun_ns = _now()
-    with Child(plan.command, env, program.printed, own_group=own_group) as child:
+    with Child(plan.program, env, program.printed, own_group=own_group) as child:
         aim.program = child if plan.is_service else None
 
         def is_over() -> bool | None:

@@ -20,6 +20,7 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.client import UnregisterClientRequest
 from ledgermq.remoting.headers.send import SendMessageRequestV2, SendMessageResponse
 from ledgermq.remoting.message import PropertyName, encode_properties
+from ledgermq.remoting.message.properties import order_key
 from ledgermq.remoting.names import DEFAULT_TOPIC, TOOLS_GROUP
 
 from .record import Place
@@ -83,46 +84,59 @@ def deliver_again(
     return sum(max(0, lag.committed - moved.get(lag.queue, lag.committed)) for lag in lags)
 
 
-def store_twice(traffic: Traffic, topic: str, count: int, floor_ms: int = 0) -> Iterator[Place]:
+def store_twice(
+    traffic: Traffic, topic: str, count: int, floor_ms: int = 0, *, is_quiet: bool = False
+) -> Iterator[Place]:
     """Store the newest messages of a topic again, as a client's retry does; yield the copies.
 
-    It spares the messages that were stored until `floor_ms`.
+    It spares the messages that were stored until `floor_ms`. A retry comes before the next message
+    of its key. So where order matters, only the last message of a key is copied, and only if the
+    caller expects no send meanwhile (`is_quiet`).
 
     Raises:
         NoVictimError: it has no messages.
-        ForbiddenFaultError: their order matters: a late copy would break it.
+        ForbiddenFaultError: a copy could break their order, or has.
     """
-    if reason := _why_ordered(traffic, topic):
-        raise ForbiddenFaultError(f"A late copy would reorder the topic {topic}: {reason}.")
-    ends = [(queue, end) for queue, end in traffic.admin.offsets(topic).items() if end]
+    ends = {queue: end for queue, end in traffic.admin.offsets(topic).items() if end}
     # Only the places are kept, because a decompressed body can have 64 MiB.
-    found = []
-    for queue, end in ends:
-        for message in traffic.read(queue, max(0, end - count), end):
-            if PropertyName.SHARDING_KEY in message.properties:
-                raise ForbiddenFaultError(
-                    f"A late copy would reorder the topic {topic}: it is sent by key."
-                )
-            if not message.unpack_error and message.store_timestamp_ms > floor_ms:
-                found.append((message.physical_offset, queue, message.queue_offset))
+    found = sorted(
+        (message.physical_offset, queue, message.queue_offset, order_key(message.properties))
+        for queue, end in ends.items()
+        for message in traffic.read(queue, max(0, end - count), end)
+        if not message.unpack_error and message.store_timestamp_ms > floor_ms
+    )
+    is_ordered = any(key for *_, key in found) or _is_ordered(traffic, topic)
+    if is_ordered and not is_quiet:
+        raise ForbiddenFaultError(f"A late copy would reorder the topic {topic}.")
     if not found:
         raise NoVictimError(f"The topic {topic} has no messages yet.")
-    for _, queue, offset in sorted(found)[-count:]:
+    last = {key or queue: position for position, queue, _, key in found}
+    for position, queue, offset, key in found[-count:]:
+        if is_ordered and position != last[key or queue]:
+            continue
         [message] = traffic.read(queue, offset, offset + 1)
         stored = _send_again(traffic, message)
+        if is_ordered and any(
+            order_key(other.properties) == key
+            for other in traffic.read(queue, offset + 1, stored.queue_offset)
+        ):
+            raise ForbiddenFaultError(
+                f"A send to the ordered topic {topic} came between a message and its copy. Call"
+                " store_twice when the sends have returned, or use deliver_again."
+            )
         yield Place(topic, stored.queue_id, stored.queue_offset)
 
 
-def _why_ordered(traffic: Traffic, topic: str) -> str:
-    """Return why the order in a topic matters, or ""."""
+def _is_ordered(traffic: Traffic, topic: str) -> bool:
+    """Whether a topic has the type FIFO, or an ordered consumer."""
     settings = traffic.admin.settings(topic).values()
     if any(each.attributes.get(MESSAGE_TYPE) == "FIFO" for each in settings):
-        return "its type is FIFO"
+        return True
     for group in traffic.admin.groups():
         members = [m for m in traffic.admin.members(group) if topic in m.topics]
         if members and traffic.is_orderly(group, members[0].client_id):
-            return f"the consumer group {group} consumes in order"
-    return ""
+            return True
+    return False
 
 
 def _send_again(traffic: Traffic, message: MessageExt) -> SendMessageResponse:

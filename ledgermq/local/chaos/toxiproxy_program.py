@@ -2,6 +2,8 @@
 
 import importlib.util
 import os
+import platform
+import shlex
 import shutil
 import subprocess
 import sys
@@ -9,8 +11,12 @@ import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 from pathlib import Path
+from string import digits
 
+from ledgermq.base.net.listening import port_trouble
 from ledgermq.local.errors import TrialError
+
+from .field import CLIENTS, link_host
 
 SERVER = "toxiproxy-server"
 MODULE, VERSION = "github.com/Shopify/toxiproxy/v2/cmd/server", "v2.12.0"
@@ -20,36 +26,57 @@ _BUILD_IN = "LEDGERMQ_TOXIPROXY_FOLDER"
 _GO_FOLDER = "/usr/local/go/bin"
 _CONDAS = ("micromamba", "mamba", "conda")
 _BUILD_S = 600
-_GET_SERVER = (
-    f"{SERVER} on the PATH, or in --toxiproxy; download it from"
-    " https://github.com/Shopify/toxiproxy/releases, or let `./fast-try.sh chaos` build it."
-)
+_DOWNLOADS = f"https://github.com/Shopify/toxiproxy/releases/download/{VERSION}"
+_CPUS = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 def find_toxiproxy(named: Path | None, tell: Callable[[str], None], *, may_build: bool) -> Path:
-    """Return the program: the named one, that on the PATH, or a build.
+    """Return the program: the named one, that on the PATH, or a build in this environment.
 
     Raises:
         TrialError: one line says what network faults lack.
     """
-    if sys.platform != "linux":
-        raise TrialError("Network faults need Linux, for its loopback addresses.")
+    _check_addresses()
     if not importlib.util.find_spec("toxiproxy"):
         raise TrialError(
-            "Network faults need the extra chaos: install ledgermq again, as '.[chaos]'. They also"
-            f" need {_GET_SERVER}"
+            "Network faults need the extra chaos. `./fast-try.sh chaos` installs it, or in the"
+            " clone: pip install '.[chaos]'"
         )
     if found := named or shutil.which(SERVER):
         return Path(found).absolute()
-    if not may_build or not (folder := os.environ.get(_BUILD_IN)):
-        raise TrialError(f"Network faults need {_GET_SERVER}")
-    program = Path(folder).absolute() / f"{SERVER}-{VERSION}"
-    if not program.exists():
+    folder = os.environ.get(_BUILD_IN)
+    program = Path(folder or f"{sys.prefix}/toxiproxy").absolute() / f"{SERVER}-{VERSION}"
+    why = "it is not on the PATH"
+    if not program.exists() and may_build and folder:
         try:
             _build(program, tell)
-        except (OSError, subprocess.TimeoutExpired) as e:
-            raise TrialError(f"Network faults need {SERVER}, whose build failed: {e}.") from e
+        except (OSError, subprocess.TimeoutExpired, TrialError) as e:
+            why = f"its build failed: {e}"
+    if not program.exists():
+        raise TrialError(
+            f"Network faults need {SERVER}, but {why}. Install it: {_install_command(program)}"
+        )
     return program
+
+
+def _check_addresses() -> None:
+    """Raise unless the machine has the loopback addresses of the links; macOS has only one."""
+    hosts = map(link_host, (CLIENTS, "n0", "n1", "n2"))
+    if missing := [host for host in hosts if port_trouble(host, 0)]:
+        add = "ip address add $a dev lo" if sys.platform == "linux" else "ifconfig lo0 alias $a up"
+        raise TrialError(
+            "Network faults need further loopback addresses. Add them until the next reboot:"
+            f" for a in {' '.join(missing)}; do sudo {add}; done"
+        )
+
+
+def _install_command(program: Path) -> str:
+    """Return the command line after which `find_toxiproxy` finds the server."""
+    if (system := sys.platform.rstrip(digits)) == "darwin":
+        return "brew install toxiproxy"
+    path, cpu = shlex.quote(str(program)), platform.machine()
+    url = f"{_DOWNLOADS}/{SERVER}-{system}-{_CPUS.get(cpu, cpu)}"
+    return f"curl -fL --create-dirs -o {path} {url} && chmod +x {path}"
 
 
 def _build(program: Path, tell: Callable[[str], None]) -> None:
@@ -57,7 +84,7 @@ def _build(program: Path, tell: Callable[[str], None]) -> None:
     go = shutil.which("go") or shutil.which("go", path=_GO_FOLDER)
     conda = next(filter(None, map(shutil.which, _CONDAS)), None)
     if not go and not conda:
-        raise TrialError(f"Network faults need {SERVER} on the PATH, or Go or conda to build it.")
+        raise TrialError("it needs Go or conda")
     program.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=program.parent) as part:
 
@@ -83,4 +110,4 @@ def _run(command: list[str], variables: Mapping[str, str]) -> None:
     )  # fmt: skip
     if done.returncode:
         last = (done.stderr or done.stdout).strip().rpartition("\n")[2].rstrip(".")
-        raise TrialError(f"Network faults need {SERVER}, but `{' '.join(command)}` failed: {last}.")
+        raise TrialError(f"`{' '.join(command)}`: {last}")

@@ -9,8 +9,6 @@ from ledgermq.local.chaos import toxiproxy_program
 from ledgermq.local.chaos.toxiproxy_program import find_toxiproxy
 from ledgermq.local.errors import TrialError
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="network faults need Linux")
-
 GO = 'echo "$2" >"$GOBIN/server"'
 
 
@@ -18,8 +16,11 @@ GO = 'echo "$2" >"$GOBIN/server"'
 def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The only folder on the PATH."""
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setenv("LEDGERMQ_TOXIPROXY_FOLDER", str(tmp_path / "built"))
+    monkeypatch.setenv("LEDGERMQ_TOXIPROXY_FOLDER", str(tmp_path / "toxiproxy"))
     monkeypatch.setattr(toxiproxy_program, "_GO_FOLDER", str(tmp_path))
+    monkeypatch.setattr(toxiproxy_program, "port_trouble", lambda *_: "")
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setattr(sys, "platform", "linux")
     return tmp_path
 
 
@@ -48,14 +49,31 @@ def test_conda_lends_go(tools: Path, has_old_go: bool) -> None:
 
 
 def test_one_line_says_what_is_missing(tools: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(TrialError, match=r"^[^\n]*or Go or conda to build it\.$"):
+    with pytest.raises(TrialError, match=r"^[^\n]*Go or conda\. Install it: curl .*$"):
         find_toxiproxy(None, print, may_build=True)
     script(tools / "go", "echo downloading >&2; echo no network >&2; exit 1")
-    with pytest.raises(TrialError, match=r"^[^\n]*failed: no network\.$"):
+    with pytest.raises(TrialError, match=r"^[^\n]*: no network\. Install it: curl .*$"):
         find_toxiproxy(None, print, may_build=True)
     monkeypatch.delenv("LEDGERMQ_TOXIPROXY_FOLDER")
-    with pytest.raises(TrialError, match="download it from"):
+    monkeypatch.setattr(sys, "platform", "darwin")
+    with pytest.raises(TrialError, match=r"brew install toxiproxy$"):
         find_toxiproxy(None, print, may_build=True)
     monkeypatch.setattr(toxiproxy_program.importlib.util, "find_spec", lambda _name: None)
-    with pytest.raises(TrialError, match=r"the extra chaos.* download it from"):
+    with pytest.raises(TrialError, match=r"the extra chaos.* pip install"):
         find_toxiproxy(None, print, may_build=True)
+
+
+def test_the_build_is_found_without_the_script(tools: Path, monkeypatch) -> None:
+    script(tools / "go", GO)
+    built = find_toxiproxy(None, print, may_build=True)
+    monkeypatch.delenv("LEDGERMQ_TOXIPROXY_FOLDER")
+    assert find_toxiproxy(None, print, may_build=False) == built
+
+
+def test_macos_needs_only_the_loopback_addresses(tools: Path, monkeypatch) -> None:
+    script(server := tools / "toxiproxy-server", "")
+    monkeypatch.setattr(sys, "platform", "darwin")
+    assert find_toxiproxy(None, print, may_build=False) == server
+    monkeypatch.setattr(toxiproxy_program, "port_trouble", lambda host, _: host.endswith(".2"))
+    with pytest.raises(TrialError, match=r"in 127.0.0.2 127.0.1.2; do sudo ifconfig lo0 alias"):
+        find_toxiproxy(None, print, may_build=False)
