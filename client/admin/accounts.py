@@ -1,5 +1,6 @@
 """Operations on the accounts and allow-listed addresses of a server's plain_acl.yml."""
 
+from ledgermq.base.override import override
 from ledgermq.remoting.bodies.acl import RulesBody
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.acl import (
@@ -8,6 +9,8 @@ from ledgermq.remoting.headers.acl import (
     PutWhiteAddressesRequest,
     RulesVersionResponse,
 )
+from ledgermq.remoting.headers.base import Header
+from ledgermq.remoting.headers.relay import NAME_SERVERS_FIELD
 
 from .session import Session
 
@@ -22,12 +25,23 @@ _CODES = {
 _WITHOUT_RULES = (ResponseCode.ILLEGAL_OPERATION, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
 
 
+class _ForNameServers(Header):
+    """A change that a relay must not pass to brokers, which have the same address there."""
+
+    change: AccountChange
+
+    @override
+    def to_ext(self) -> dict[str, str]:
+        return self.change.to_ext() | {NAME_SERVERS_FIELD: "true"}
+
+
 async def change_accounts(
     session: Session, address: str, change: AccountChange, *, is_name_server: bool
 ) -> bool:
     """Change the file of one server; return False for a name server that has none."""
     accept = _WITHOUT_RULES if is_name_server else ()
-    response = await session.call_broker(address, _CODES[type(change)], change, accept=accept)
+    header = _ForNameServers(change=change) if is_name_server else change
+    response = await session.call_broker(address, _CODES[type(change)], header, accept=accept)
     return response.code == ResponseCode.SUCCESS
 
 

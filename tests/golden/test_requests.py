@@ -69,7 +69,7 @@ def check(code: int, *, is_from_file: bool, is_admin: bool = False) -> str:
 def served(code: RequestCode) -> str:
     where = code.row.where
     if not where & (Where.LEADER | Where.LEADER_WITHOUT_LEASE):
-        return "any node" if Where.ANY_NODE in where else "no broker"
+        return ((where & Where.ANY_NODE).name or "no broker").lower().replace("_", " ")
     return (
         "leader" + " or slave" * (Where.SLAVE in where) + ", with a lease" * (Where.LEADER in where)
     )
@@ -102,3 +102,10 @@ async def test_servers_have_a_handler_for_exactly_their_rows(tmp_path: Path) -> 
             response = await group.client.request(await group.name_server(), request(code), 60_000)
             is_served = response.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED
             assert is_served == (Where.NAME_SERVER in code.row.where), code
+
+
+def test_each_request_for_brokers_has_exactly_one_target() -> None:
+    targets = Where.ANY_NODE | Where.LEADER | Where.LEADER_WITHOUT_LEASE
+    for code in RequestCode:
+        if code.row.where not in (Where.NAME_SERVER, Where.CLIENT, Where.JAVA_ONLY):
+            assert len(code.row.where & targets) == 1, code

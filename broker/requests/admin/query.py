@@ -32,7 +32,8 @@ async def query_message(
     header = QueryMessageRequest.of(command)
     topics.refuse_internal(header.topic)
     query = connection, tuple(command.ext.values())
-    if query in broker.running_queries or not _answers(broker, connection, command):
+    is_copy = query in broker.running_queries and connection.sends_copies
+    if is_copy or not _answers(broker, connection, command):
         return response(ResponseCode.QUERY_NOT_FOUND, _ANSWERED_ELSEWHERE)
     broker.running_queries.add(query)
     try:
@@ -54,11 +55,12 @@ def _answers(broker: RequestContext, connection: Connection, command: RemotingCo
     """Whether this node serves a query for its group.
 
     A route with a group address also names the leader's own address, and Java asks both. Only a
-    shared socket has a port that tells the two apart.
+    shared socket has a port that tells the two apart. A relay dials only the node's own address.
     """
     config = broker.config
     is_shared = config.has_group_address and config.group_address_socket_dir
-    if is_shared and command.language == "JAVA" and broker.registrar.routes_have_group_address():
+    asks_both = is_shared and command.language == "JAVA" and not connection.follows_leader
+    if asks_both and broker.registrar.routes_have_group_address():
         port = config.group_place[1]
         return int(connection.local.rpartition(":")[2]) in {port, port - 2}
     return broker.node.leader_address is None

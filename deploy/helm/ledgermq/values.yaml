@@ -136,11 +136,12 @@ proxy:
     timeoutSeconds: 10
 
 # A relay, through which classic clients reach the cluster from outside: docs/relay.md.
-# Its port is 8080, and 10 higher for each further broker group.
+# Its port is 8080, and 10 higher for each further broker group. Java up to 4.5.0 also dials each minus 2.
 relay:
   enabled: false
   replicas: 1
-  # ClusterIP suffices for `kubectl port-forward`. Other types need settings.remotingAccessAddr.
+  # ClusterIP suffices for `kubectl port-forward`. Other types need settings.remotingAccessAddr:
+  # for NodePort a machine's address; for LoadBalancer its own, once it has one.
   service: {type: ClusterIP, annotations: {}}
   # With the type NodePort: the node port of 8080.
   nodePort: 30080

@@ -65,6 +65,13 @@ _JAVA: Final = Traits(
 _PYTHON: Final = replace(
     _JAVA, language="PYTHON", splits_names=True, may_share_ids=True, splits_fifo_responses=True
 )
+_NODE_JS: Final = replace(
+    _JAVA,
+    language="HTTP",
+    loses_early_settings=True,
+    misreads_backoff=True,
+    may_share_client_id=True,
+)
 
 # A row holds from its version until the next row of its language. So a new release keeps the
 # workarounds of the last known one, and a client without a version gets those of the oldest.
@@ -77,14 +84,8 @@ _TABLE: Final = (
     replace(_PYTHON, version=(5, 1, 2)),
     # Up to 5.1.3, Go's client reports 5.0.1.
     replace(_JAVA, language="GO", waits_for_retries=False, omits_lite_renewal=True),
-    # Node.js
-    replace(
-        _JAVA,
-        language="HTTP",
-        loses_early_settings=True,
-        misreads_backoff=True,
-        may_share_client_id=True,
-    ),
+    replace(_NODE_JS, drains_first=False, upgrade="rocketmq-client-nodejs 1.0.8"),
+    replace(_NODE_JS, version=(1, 0, 8)),
     Traits("DOTNET", has_own_ids=True, may_share_client_id=True, prefetches=True),
     Traits("CPP", waits_for_retries=True, prefetches=True),
     # It ignores `fifo` in its settings, and each of its workers handles a response in sequence.

@@ -1,9 +1,10 @@
 """Replaces the brokers' addresses in responses by those of the relay. No I/O."""
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from ledgermq.remoting.bodies.route import ALIAS_SIGN, BrokerData
+from ledgermq.remoting.bodies.route import ALIAS_SIGN, BrokerData, TopicRouteData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.message.store_host import with_store_host
 from ledgermq.remoting.names import LEADER_ID
@@ -21,13 +22,30 @@ def group_of(broker: BrokerData) -> str:
     return broker.broker_name.partition(ALIAS_SIGN)[0]
 
 
+def merge_names(route: TopicRouteData, groups: Collection[str]) -> None:
+    """Give each of these groups one name, because Java sends a query or a reset to every name.
+
+    A group takes the places of its write aliases among the queues, so each key keeps its queue.
+    """
+    merged = {
+        broker.broker_name: group_of(broker)
+        for broker in route.broker_datas
+        if ALIAS_SIGN in broker.broker_name and group_of(broker) in groups
+    }
+    route.broker_datas = [b for b in route.broker_datas if b.broker_name not in merged]
+    if order := route.order_topic_conf:  # producers then ignore `queue_datas`
+        route.order_topic_conf = re.sub(r"[^:;]+", lambda m: merged.get(m[0], m[0]), order)
+        route.queue_datas = [q for q in route.queue_datas if q.broker_name not in merged]
+    for queues in route.queue_datas:
+        queues.broker_name = merged.get(queues.broker_name, queues.broker_name)
+
+
 def readdress_brokers(
     brokers: Collection[BrokerData], addresses: Mapping[str, str], down: Collection[str]
 ) -> None:
     """Give each broker group the relay's address; one without a port keeps its own addresses.
 
-    Names and queues stay as they are, so a producer maps a key to the same queue as without the
-    relay. The relay is broker id 0 during an election too, because clients keep a route for 30 s.
+    The relay is broker id 0 during an election too, because clients keep a route for 30 s.
 
     Args:
         brokers: the entries of a route, or of the list of all brokers.

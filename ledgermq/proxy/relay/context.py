@@ -1,14 +1,17 @@
 """What all connections of the relay share."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from secrets import randbits
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.base.net.addresses import join_address
+from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.tasks import Tasks
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.metrics import RelayCounts
 from ledgermq.remoting.acl.white_addresses import read_host
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.message.ids import pack_host
+from ledgermq.remoting.message.ids import UniqueIdMaker, pack_host
 from ledgermq.remoting.shared_limits import MemoryLimit
 
 from .directory import Directory
@@ -23,6 +26,7 @@ class Context:
         route_links: the links to name servers that clients share.
         memory: limits the requests that the relay keeps for a repeat.
         access_ip: the IP address of the host in `remotingAccessAddr`, if that is set.
+        keys: makes unique keys for sends. Sidecars share addresses and process ids, so it has none.
     """
 
     config: ProxyConfig
@@ -33,6 +37,9 @@ class Context:
     memory: MemoryLimit
     counts: RelayCounts
     access_ip: str = ""
+    keys: UniqueIdMaker = field(
+        default_factory=lambda: UniqueIdMaker(bytes(4), randbits(64), wall_ms)
+    )
 
     def addresses(self, client: Connection, dialled: tuple[str, int] | None) -> dict[str, str]:
         """Return where a client reaches each broker group; `dialled`: where it has reached us."""
@@ -50,7 +57,12 @@ class Context:
     def _advertised(self, client: Connection) -> tuple[str, int]:
         """Return the host that clients dial, and how much higher their ports are than ours."""
         host, port = self.config.access_address
-        return host or ip_of(client.local), port - self.config.remoting_listen_port
+        return host or self.own_ip(client), port - self.config.remoting_listen_port
+
+    def own_ip(self, client: Connection) -> str:
+        """Return where a client was accepted. Tunnels end at ::1, which C++ cannot parse."""
+        ip = ip_of(client.local)
+        return "127.0.0.1" if ip == "::1" and self.config.host in EVERY_ADDRESS else ip
 
 
 def ip_of(address: str) -> str:

@@ -12,6 +12,7 @@ from ledgermq.base.tasks import Tasks, wait_up_to
 from ledgermq.remoting.headers.relay import RelayHelloRequest, RelayHelloResponse
 
 from .links import Dialler, greet
+from .membership import Producers
 from .requests import WAIT_MS
 
 log = logging.getLogger(__name__)
@@ -42,6 +43,7 @@ class Group:
         self.is_down = False
         self.problem = "no node is registered"
         self.listeners: set[Callable[[], None]] = set()
+        self.producers = Producers()
         self._dialler = dialler
         self._tasks = tasks
         self._watches: dict[str, asyncio.Task[None]] = {}
@@ -59,6 +61,12 @@ class Group:
     def watched(self) -> Collection[str]:
         """The addresses of the nodes, including those that do not respond."""
         return self._watches.keys()
+
+    @property
+    def members(self) -> dict[str, str]:
+        """The target's `RelayHelloResponse.members`, as addresses by node id."""
+        node = self.nodes.get(self.target or "")
+        return dict(one.partition("=")[::2] for one in node.members.split()) if node else {}
 
     def watch(self, addresses: Collection[str]) -> None:
         """Watch exactly these nodes."""

@@ -123,7 +123,7 @@ class LinkPool:
 
     def __init__(self, dialler: Dialler, client: str = "") -> None:
         self._dialler = dialler
-        self._hello = RelayHelloRequest(client=client)
+        self._hello = RelayHelloRequest(client=client, merges_names=True)
         self._links: dict[str, Connection] = {}
         self._opening: SharedTasks[str, Connection] = SharedTasks()
         self._is_closed = False

@@ -1,4 +1,4 @@
-"""Relays one client's requests for the name servers, and a tool's requests for single nodes."""
+"""Relays one client's requests for the name servers, for a named node, and for each node."""
 
 import asyncio
 from collections.abc import Collection
@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from ledgermq.base.errors import ConnectError, LedgerMQError
-from ledgermq.base.net.addresses import split_address
+from ledgermq.base.net.addresses import join_address, split_address
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, TopicList, TopicRouteData
 from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
@@ -24,14 +24,18 @@ from ledgermq.remoting.headers.relay import (
 from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
-from .addresses import group_of, readdress_brokers
+from .addresses import group_of, merge_names, readdress_brokers
 from .context import Context, ip_of
+from .group import Group
 from .links import LinkPool
+from .requests import FILE_ACCOUNTS
 
 # Java's client closes a connection after 3 s without a route, and loses its held pulls.
 _NAME_SERVERS_MS: Final = 1400
 _NODE_MS: Final = 120_000
 _RIGHTS_MS: Final = 1000
+# For each node. Java's mqadmin waits 5 s for all.
+_CHANGE_S: Final = 2.0
 
 
 class Lookups:
@@ -58,6 +62,33 @@ class Lookups:
         except LedgerMQError as e:
             return _unreachable(e)
 
+    async def ask_each_node(self, group: Group, change: RemotingCommand) -> RemotingCommand:
+        """Change the nodes in turn, because they may share a file; an error names those missed."""
+        await self._relay.directory.refresh()
+        done: dict[str, RemotingCommand] = {}
+        failed: dict[str, RemotingCommand] = {}
+        for address in dict.fromkeys([*group.nodes, *group.watched]):
+            try:
+                async with asyncio.timeout(_CHANGE_S):
+                    reply = await self._own.ask(change, _NODE_MS, group.name, address)
+            except (LedgerMQError, TimeoutError) as e:
+                reply = response(ResponseCode.SYSTEM_ERROR, str(e) or "no response in time")
+            (failed if reply.code else done)[address] = reply
+        error = max(failed.values(), key=lambda reply: reply.code, default=None)
+        if not (done or (error and error.code == ResponseCode.SYSTEM_ERROR)):
+            return error or response(ResponseCode.SERVICE_NOT_AVAILABLE, group.why_unavailable)
+        missed = [f"{address} ({reply.remark})" for address, reply in failed.items()]
+        if change.code in FILE_ACCOUNTS:  # a member that is down would restore a deleted account
+            absent = (pair for pair in group.members.items() if pair[1] not in done | failed)
+            missed += [f"{node} at {at or 'an unknown address'} (down)" for node, at in absent]
+        if not missed:
+            return next(iter(done.values()))
+        remark = (
+            f"these nodes of {group.name} may lack the change: {', '.join(missed)}. {len(done)}"
+            " others have it. Repeat it when they respond, also for any further broker groups"
+        )
+        return response(ResponseCode.SYSTEM_ERROR, remark)
+
     async def ask_name_servers(self, command: RemotingCommand) -> RemotingCommand:
         """Return a name server's response, with the relay's addresses.
 
@@ -67,6 +98,8 @@ class Lookups:
         is_small = max_fields_bytes(command) + len(command.body) < SMALL_BYTES
         if command.code != RequestCode.GET_ROUTEINFO_BY_TOPIC or command.remark or not is_small:
             self._links = self._own
+        if command.code in FILE_ACCOUNTS:  # a name server with accounts checks the rights itself
+            return await self._ask_all(command)
         if permission_of(command.code).is_audited:
             return await self._rejection(command) or await self._ask_all(command)
         reply = await self._ask_any(command)
@@ -130,10 +163,15 @@ class Lookups:
         if command.code == RequestCode.GET_BROKER_CLUSTER_INFO:
             body = ClusterInfo.decode(data)
             addresses = await self._readdress(command, body.broker_addr_table.values())
-            body.lmq_relay_addresses = addresses if is_tool else None
+            if is_tool:
+                port = int(self._client.local.rpartition(":")[2])
+                body.lmq_relay_local = join_address(self._relay.own_ip(self._client), port)
+                body.lmq_relay_addresses = addresses
         elif command.code == RequestCode.GET_ROUTEINFO_BY_TOPIC:
             body = TopicRouteData.decode(data)
-            await self._readdress(command, body.broker_datas)
+            addresses = await self._readdress(command, body.broker_datas)
+            if command.language == "JAVA" and not is_tool:
+                merge_names(body, addresses)
         elif command.code == RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_NS and not is_tool:
             body = TopicList.decode(data)
             group = self._relay.directory.group_names.get(body.broker_addr or "", "")

@@ -1,5 +1,6 @@
 """Where the relay sends a request, and what becomes of it when its leader is lost. No I/O."""
 
+import re
 from typing import Final
 
 import msgspec
@@ -11,11 +12,17 @@ from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode, Where
 from ledgermq.remoting.command import RemotingCommand, response
-from ledgermq.remoting.forwarding import REPEAT_FIELD, with_fields
+from ledgermq.remoting.forwarding import (
+    FORWARDING_FIELDS,
+    REPEAT_FIELD,
+    refuse_oversized,
+    with_fields,
+)
 from ledgermq.remoting.headers.client import HeartbeatResponse
 from ledgermq.remoting.headers.pop import PopMessageResponse
 from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.headers.relay import NODE_FIELD
+from ledgermq.remoting.message.batch import first_properties
 from ledgermq.remoting.response_codes import MAY_BE_STORED, NOT_LEADER
 
 FOR_NAME_SERVERS: Final = frozenset(code for code in Code if code.row.where is Where.NAME_SERVER)
@@ -31,6 +38,8 @@ REPLIES: Final = frozenset({Code.SEND_REPLY_MESSAGE, Code.SEND_REPLY_MESSAGE_V2}
 PULLS: Final = frozenset({Code.PULL_MESSAGE, Code.LITE_PULL_MESSAGE})
 LONG_POLLS: Final = PULLS | {Code.POP_MESSAGE, Code.NOTIFICATION}
 MEMBERSHIP: Final = frozenset({Code.HEART_BEAT, Code.UNREGISTER_CLIENT})
+FOR_EACH_NODE: Final = {code for code in Code if Where.EACH_NODE in code.row.where} - MEMBERSHIP
+FILE_ACCOUNTS: Final = {code for code in FOR_EACH_NODE if Where.NAME_SERVER in code.row.where}
 # An operator must decide whether to repeat a change.
 _REPEATABLE: Final = {code for code in Code if not code.row.permission.is_audited} - REPLIES
 
@@ -41,11 +50,18 @@ _MAX_ATTEMPTS: Final = 5
 # A second hold of an older pop could outlast the client's timeout.
 _YOUNG_POP_MS: Final = 1000
 _SUSPEND_FLAG: Final = 2
+_BATCH: Final = int(Code.SEND_BATCH_MESSAGE)
+_UNIQUE_KEY: Final = re.compile("UNIQ_KEY\x01[^\x02]")
 STOPPING: Final = "the relay stops; try again"
 
 
 class _Fields(msgspec.Struct, gc=False, rename={"node": NODE_FIELD}):
     node: str | None = None
+    # Of a send, with their long and short names.
+    properties: object = None
+    i: object = None
+    batch: object = None
+    m: object = None
 
 
 class Head(msgspec.Struct, gc=False, rename={"fields": "extFields"}):
@@ -65,6 +81,7 @@ class Request(msgspec.Struct, gc=False):
         attempts: how many brokers have been sent it.
         is_oneway: its client expects no response.
         is_rejected: the last broker has responded that it does not lead.
+        key: the unique key that the relay has given a send without one.
     """
 
     code: int
@@ -73,6 +90,7 @@ class Request(msgspec.Struct, gc=False):
     attempts: int = 0
     is_oneway: bool = False
     is_rejected: bool = False
+    key: str = ""
 
 
 _decode_head = msgspec.json.Decoder(Head).decode
@@ -84,7 +102,26 @@ def head_of(data: bytes) -> Head:
         return _decode_head(data[4 : 4 + int.from_bytes(data[:4])])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         command = frame.decode(data, frame.MAX_REQUEST_HEADER_BYTES)
-        return Head(command.code, command.opaque, command.flag, _Fields(command.field(NODE_FIELD)))
+        return Head(
+            command.code,
+            command.opaque,
+            command.flag,
+            _Fields(*map(command.field, _Fields.__struct_encode_fields__)),
+        )
+
+
+def needs_key(head: Head, data: bytes) -> bool:
+    """Whether the first message of a send has no unique key, and the relay can add one."""
+    if head.code not in SENDS:
+        return False
+    fields = head.fields or _Fields()
+    properties = fields.i or fields.properties
+    if head.code == _BATCH or (fields.m or fields.batch) in ("true", "1", True):
+        properties = first_properties(data, 4 + int.from_bytes(data[1:4])).decode("latin-1")
+    if _UNIQUE_KEY.search(str(properties)):
+        return False
+    command = frame.decode(data, frame.MAX_REQUEST_HEADER_BYTES)
+    return refuse_oversized(command) is None and FORWARDING_FIELDS.isdisjoint(command.ext)
 
 
 def renumbered(data: bytes, opaque: int, flag: int) -> bytes:
@@ -95,15 +132,20 @@ def renumbered(data: bytes, opaque: int, flag: int) -> bytes:
 
 
 def next_attempt(request: Request) -> bytes:
-    """Count an attempt, and return its whole frame. A repeated send is marked."""
+    """Count an attempt, and return its whole frame."""
     request.attempts += 1
     request.is_rejected = False
-    if request.attempts == 1 or request.code not in SENDS:
+    if (request.attempts == 1 and not request.key) or request.code not in SENDS:
         return len(request.data).to_bytes(4) + request.data
+    return marked(request)
+
+
+def marked(request: Request) -> bytes:
+    """Return the whole frame of a send, with the relay's key and the mark of a repeat."""
     command = frame.decode(request.data)
-    marked = with_fields(command, {REPEAT_FIELD: "1"})
-    marked.opaque = command.opaque
-    return frame.encode(marked)
+    copy = with_fields(command, {REPEAT_FIELD: f"{request.attempts > 1:d}{request.key}"})
+    copy.opaque = command.opaque
+    return frame.encode(copy)
 
 
 def is_due(request: Request) -> bool:

@@ -27,4 +27,5 @@ def accept_relay(
     else:
         connection.remote = f"{client or 'unknown'} via {relay}:{port}"
     connection.follows_leader = header.follows_leader
+    connection.sends_copies = not header.merges_names
     return header

@@ -14,6 +14,8 @@ DIALLED_FIELD: Final = "lmqDialled"
 NODE_FIELD: Final = "lmqNode"
 # In the relay's error for such a request: "true" if the node may have received it.
 SENT_FIELD: Final = "lmqSent"
+# In a change of file accounts: it is for the name servers. A relay of 0.5.0 ignores this.
+NAME_SERVERS_FIELD: Final = "lmqNameServers"
 
 
 class RelayHelloRequest(Header):
@@ -23,17 +25,25 @@ class RelayHelloRequest(Header):
         client: the IP address of the client whose requests follow.
         follows_leader: the relay repeats requests at the leader, so a follower must reject them.
         watches: the node reports each change of its role.
+        merges_names: its routes have one name for each broker group, so no request is a copy.
     """
 
     client: str = ""
     follows_leader: bool = False
     watches: bool = False
+    merges_names: bool = False
 
 
 class RelayHelloResponse(Header):
-    """A broker's response to 77070; `checks_access`: it serves only accounts or users."""
+    """A broker's response to 77070.
+
+    Attributes:
+        checks_access: it serves only accounts or users.
+        members: "n0=10.0.0.1:10911 n1=", the group's nodes, with their addresses if they are known.
+    """
 
     broker_name: str
     leads: bool
     term: Int64
     checks_access: bool
+    members: str = ""

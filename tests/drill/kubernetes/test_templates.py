@@ -276,14 +276,31 @@ def test_wrong_values_are_rejected_with_their_place(helm, values, error):
     assert error in done.stderr
 
 
-def test_ports_of_the_relay_stay_when_a_group_is_retired(render):
-    settings = {"remotingAccessAddr": "192.0.2.7:30080"}
+def test_relay_is_installed_before_its_load_balancer_has_an_address(render):
+    objects = render({"relay": {"enabled": True, "service": {"type": "LoadBalancer"}}})
+    assert [port["port"] for port in objects["Service", "mqrelay"]["spec"]["ports"]] == [8080, 8078]
+
+
+@pytest.mark.parametrize(
+    ("address", "routed"),
+    [
+        ("192.0.2.7:80", ("192.0.2.7", 80)),
+        ("192.0.2.7", ("192.0.2.7", 30080)),
+        ("2001:db8::7", ("2001:db8::7", 30080)),
+        ("[2001:db8::7]:80", ("2001:db8::7", 80)),
+    ],
+)
+def test_ports_of_the_relay_stay_when_a_group_is_retired(render, address, routed):
+    settings = {"remotingAccessAddr": address}
     relay = {"enabled": True, "service": {"type": "NodePort"}, "settings": settings}
     objects = render({"groups": 2, "retiredGroups": ["RaftNode00"], "relay": relay})
     ports = objects["Service", "mqrelay"]["spec"]["ports"]
-    assert [(port["port"], port["nodePort"]) for port in ports] == [(8080, 30080), (8090, 30090)]
+    assert [(port["port"], port["nodePort"]) for port in ports] == [
+        (port, port + 22000) for port in (8080, 8078, 8090, 8088)
+    ]
     [container] = pod_of(objects["Deployment", "mqrelay"])["containers"]
     env = {variable["name"]: variable["value"] for variable in container["env"]}
     keys = {k.removeprefix("SETTING_"): v for k, v in env.items() if k.startswith("SETTING_")}
     config, warnings = read_config(None, keys, env).checked()
     assert (config.port, config.group_ports["RaftNode01"], warnings) == (8080, 8090, [])
+    assert config.access_address == routed

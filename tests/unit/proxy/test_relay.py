@@ -4,10 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from ledgermq.namesrv.write_aliases import add_aliases
 from ledgermq.proxy.config import read_config, relay_keys
 from ledgermq.proxy.relay import ports
-from ledgermq.proxy.relay.addresses import readdress_brokers, readdress_response
-from ledgermq.proxy.relay.membership import Membership
+from ledgermq.proxy.relay.addresses import merge_names, readdress_brokers, readdress_response
+from ledgermq.proxy.relay.membership import Membership, Producers
 from ledgermq.proxy.relay.requests import Request, substitute
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.needs import Need, Perm
@@ -15,8 +16,8 @@ from ledgermq.remoting.acl.relayed import accept_relay
 from ledgermq.remoting.acl.rules import Policy, Rule
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
-from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
-from ledgermq.remoting.bodies.route import BrokerData
+from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, ProducerData
+from ledgermq.remoting.bodies.route import BrokerData, QueueData, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
@@ -99,7 +100,7 @@ def test_membership_keeps_subscriptions_and_later_unregistrations_until_they_exp
         consumers = [ConsumerData(group_name=group) for group in groups]
         return request(34, body=HeartbeatData(consumer_data_set=consumers, **more).encode())
 
-    kept = Membership()
+    kept = Membership(Producers())
     kept.update(beat("a"), b"old ", 0)
     kept.update(beat("a", "b"), b"both ", 0)
     kept.update(beat("a", "b", without_sub=True), b"short ", 100_000)
@@ -120,7 +121,7 @@ def test_membership_never_restores_a_released_or_refused_lock():
         reply = response(0, body=LockOkBody(lock_ok_mq_set=granted).encode())
         kept.locked(data_of(asked), data_of(reply), 0)
 
-    kept = Membership()
+    kept = Membership(Producers())
     for ids in ((0, 1), (1,), (2,)):
         lock(queues(*ids), queues(*ids))
     lock(queues(3, 4), queues(3))
@@ -152,3 +153,32 @@ def test_unverified_address_gains_no_right_and_escapes_no_denial(source):
     assert not Policy([Rule("Topic:T", ["Pub"], "Allow", [source])]).allows(need, host)
     denying = Policy([Rule("Topic:T", ["Pub"], "Deny", [source]), Rule("Topic:*", ["Pub"])])
     assert not denying.allows(need, host)
+
+
+@pytest.mark.parametrize("topic", ["T", "TBW102"])
+def test_merged_names_keep_the_list_of_queues(topic):
+    def choices():
+        if route.order_topic_conf:
+            return route.order_topic_conf.split(";")
+        return sorted(f"{q.broker_name}:{q.write_queue_nums}" for q in route.queue_datas)
+
+    route = TopicRouteData(
+        queue_datas=[QueueData(broker_name=name, write_queue_nums=4, perm=6) for name in "ab"],
+        broker_datas=[BrokerData(broker_name=name) for name in "ab"],
+    )
+    add_aliases(route, topic, lambda _: ["x:1", "y:1", "z:1"])
+    wanted = ["a:4" if choice.startswith("a") else choice for choice in choices()]
+    merge_names(route, ["a"])
+    assert choices() == wanted
+    assert [broker.broker_name for broker in route.broker_datas] == ["a", "b", "b@1", "b@2"]
+
+
+def test_next_leader_gets_only_the_newest_connection_of_a_producer():
+    producers = Producers()
+    connections = [Membership(producers) for _ in range(3)]
+    for membership, client in zip(connections, "aba", strict=True):
+        data = HeartbeatData(client_id=client, producer_data_set=[ProducerData(group_name="p")])
+        membership.update(request(RequestCode.HEART_BEAT, body=data.encode()), client.encode(), 0)
+    for membership in connections:
+        membership.expire(1)
+    assert [membership.frames(locks=False) for membership in connections] == [b"", b"b", b"a"]

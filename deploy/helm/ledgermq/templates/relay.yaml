@@ -1,8 +1,14 @@
 {{- if (.Values.relay | default dict).enabled }}
-{{- $workload := dict "root" . "name" (print .Values.namePrefix "mqrelay") "component" "relay" "values" .Values.relay }}
+{{- $workload := dict "root" . "name" (print .Values.namePrefix "mqrelay") "component" "relay" "values" (deepCopy .Values.relay) }}
 {{- $pod := include "ledgermq.relayPod" . | fromYaml }}
-{{- if and (ne .Values.relay.service.type "ClusterIP") (not (.Values.relay.settings | default dict).remotingAccessAddr) }}
-  {{- fail "the relay's routes would name its pod. Set relay.settings.remotingAccessAddr to the address of its Service" }}
+{{- if eq .Values.relay.service.type "NodePort" }}
+  {{- $address := (.Values.relay.settings | default dict).remotingAccessAddr }}
+  {{- if not $address }}
+    {{- fail "the relay's routes would name its pod. Set relay.settings.remotingAccessAddr to the address of a machine" }}
+  {{- else if not (regexMatch "(^[^:]*|]):[0-9]+$" $address) }}
+    {{- $host := contains ":" $address | ternary (printf "[%s]" (trimAll "[]" $address)) $address }}
+    {{- $_ := set $workload.values.settings "remotingAccessAddr" (printf "%s:%d" $host (int .Values.relay.nodePort)) }}
+  {{- end }}
 {{- end }}
 apiVersion: v1
 kind: Service
@@ -18,8 +24,10 @@ spec:
     {{- range $pod.ports }}
     - name: {{ .name }}
       port: {{ .containerPort }}
-      {{- if eq $.Values.relay.service.type "NodePort" }}
-      nodePort: {{ sub .containerPort 8080 | add $.Values.relay.nodePort }}
+      {{- $nodePort := sub .containerPort 8080 | add $.Values.relay.nodePort }}
+      {{- /* Node ports usually begin at 30000, so a VIP port just below would fail the installation. */}}
+      {{- if and (eq $.Values.relay.service.type "NodePort") (or (ge $nodePort 30000) (lt (int $.Values.relay.nodePort) 30000)) }}
+      nodePort: {{ $nodePort }}
       {{- end }}
     {{- end }}
 ---
@@ -42,6 +50,7 @@ ports:
   {{- $port := add 8080 (mul 10 $number) }}
   {{- $groupPorts = append $groupPorts (printf "RaftNode%02d:%d" $number $port) }}
   - {name: group-{{ $number }}, containerPort: {{ $port }}}
+  - {name: vip-{{ $number }}, containerPort: {{ sub $port 2 }}}
   {{- end }}
 settings:
   enableGrpc: "false"

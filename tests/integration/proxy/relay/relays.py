@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import replace
 
 from ledgermq.base.tasks import Tasks, cancel_all
 from ledgermq.proxy.config import ProxyConfig
@@ -12,8 +13,20 @@ from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
-from tests.support.brokers import HOST
+from tests.support.access import write_rules
+from tests.support.brokers import HOST, Brokers
 from tests.support.ports import reserve_port
+
+
+class OwnFiles(Brokers):
+    """A group whose nodes each have their own file of accounts, as on separate machines."""
+
+    def config(self, name):
+        (file := write_rules(self.folder / f"conf-{name}")).touch()
+        return replace(super().config(name), acl_enable=True, file=file)
+
+    def accounts(self):
+        return [path.read_text() for path in sorted(self.folder.glob("conf-*/plain_acl.yml"))]
 
 
 class Relayed:

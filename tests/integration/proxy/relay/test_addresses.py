@@ -1,5 +1,8 @@
 """The addresses that clients get from the relay, and where each port leads."""
 
+import re
+from dataclasses import replace
+
 import pytest
 
 from ledgermq import Admin, Consumer, Producer
@@ -73,12 +76,13 @@ async def test_routes_keep_their_queues_and_tools_reach_every_node(tmp_path):
         await until(lambda: len(table.member_group(GROUP).broker_addrs) == 3)
         direct = await relayed.route("T", names)
         assert "@2" in direct.order_topic_conf
-        for broker in direct.broker_datas:
-            broker.broker_addrs = {0: relayed.address}
+        del direct.broker_datas[1:], direct.queue_datas[1:]
+        direct.broker_datas[0].broker_addrs = {0: relayed.address}
+        direct.order_topic_conf = re.sub("@.", "", direct.order_topic_conf)
         assert await relayed.route("T") == direct
         facts = await doctor._examine(session, "T", "")
         assert {status.node for status in facts.statuses.values()} == {"n0", "n1", "n2"}
-        assert [*doctor.unreachable_brokers(facts), *doctor.relays(facts)] == []
+        assert [*doctor.unreachable_brokers(facts)] == []
         assert {dialled for dialled, _ in session._client.connections()} == {address}
         with pytest.raises(AdminError, match="no broker has registered this address"):
             await session.read(names, RequestCode.GET_BROKER_RUNTIME_INFO, KVTable)
@@ -136,3 +140,23 @@ async def test_every_name_server_gets_a_change_and_the_ports(tmp_path):
             await until((tmp_path / "empty" / "kvConfig.json").exists)
         for server in group.name_servers:
             assert list(server.server.kv.namespace("RELAY_PORTS")) == [f"0:{GROUP}"]
+
+
+@pytest.mark.parametrize(("bound", "routed"), [("::", HOST), ("::1", "[::1]")])
+async def test_tunnel_that_ends_at_the_ipv6_loopback_gets_ipv4_routes(group, bound, routed):
+    async with relaying(await group.name_server(), bind_address="::1") as relayed:
+        relayed.relay._context.config = replace(relayed.relay._config, bind_address=bound)
+        [broker] = (await relayed.route("T", f"[::1]:{relayed.port}")).broker_datas
+        assert broker.leader == f"{routed}:{relayed.port}"
+
+
+@pytest.mark.parametrize("setting", ["none", "wrong", "right"])
+async def test_doctor_names_the_setting_for_a_published_port(group, setting):
+    port, names = reserve_port(-2), await group.name_server()
+    async with forwarded(port) as outer:
+        access = {"none": "", "wrong": f"{HOST}:{reserve_port()}", "right": outer}[setting]
+        async with relaying(names, port, remoting_access_addr=access) as relayed:
+            for address, count in (relayed.address, 0), (outer, setting != "right"):
+                async with Session([address]) as session:
+                    found = doctor.relays(await doctor._examine(session, None, ""))
+                assert ["remotingAccessAddr" in one.repair for one in found] == [True] * count
