@@ -54,7 +54,7 @@ nav:
        reference/keys.md, reference/lite-topics.md, reference/leases.md, reference/clients.md,
        reference/failover.md, reference/consumer-health.md,
        reference/celery-transport.md, reference/chaos.md,
-       reference/access-control.md, reference/group-address.md, reference/helm-chart.md,
+       reference/access-control.md, reference/group-address.md, reference/helm-chart.md, reference/relay.md,
        reference/recovery.md, reference/migration.md, reference/differences.md,
        reference/mixed-versions.md, reference/known-faults.md, changelog.md]
   - Internals:

@@ -78,7 +78,7 @@ Each group has ports of its own, so that groups with host ports can share machin
     {{- $fixed := dig "annotations" "ledgermq/fixed-values" "" .metadata }}
     {{- $group := get $wanted $name }}
     {{- if ne $fixed $group.fixed }}
-      {{- fail (printf "%s was created with %s, which cannot change to %s. Restore these values; groupOverrides sets them for single groups. For larger volumes, see docs/containers.md" $id $fixed $group.fixed) }}
+      {{- fail (printf "%s was created with %s, which cannot change to %s. Restore these values; groupOverrides sets them for single groups. For larger volumes, see docs/reference/helm-chart.md" $id $fixed $group.fixed) }}
     {{- end }}
     {{- /* Only members are ready. A member without a pod would count as a node that is down. */}}
     {{- range $ordinal := untilStep (int $group.values.replicas) (int .spec.replicas) 1 }}
