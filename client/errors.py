@@ -190,7 +190,9 @@ class BrokerRefused(ClientError):
 # For a code with many causes, and for a remark that names a command.
 _AS_THE_REASON_SAYS = "Correct that, then try again"
 # The remarks about a closed topic or consumer group, which name no next step.
-_CLOSED = re.compile(r"the topic\[|subscription group no permission|the consumer group \S+ may not")
+_CLOSED = re.compile(
+    r"the topic\[|no broker takes|subscription group no permission|the consumer group \S+ may not"
+)
 _REFUSAL_STEPS = {
     2: "The broker is busy or not the leader: send slower, or check mqadmin clusterList",
     13: "The broker refuses this message: correct it as the reason says, then send it again",

@@ -25,6 +25,7 @@ class Mark(Enum):
     PULLED = "a pull that returns messages"
     FILES_EXPIRE = "log files removed under clients"
     STAGED_POP = "a held pop that takes messages before their commit"
+    STAGED_KEY = "a key that is leased in the commit of its send"
     POPPED_AGAIN = "a message popped from a retry topic"
     RETRY_INHERITED = "a retry that follows its group from pulls to pops, or back"
     KEYS_LEASED = "a pop of a group that is ordered by key"

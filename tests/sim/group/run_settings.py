@@ -118,6 +118,11 @@ def has_worker(seed: int) -> bool:
     return has_keys(seed) and is_chosen and seed not in _BEFORE_SWITCHES
 
 
+def has_staged_keys(seed: int) -> bool:
+    """Return whether keys are sent on the batched path, so that held pops can share the commit."""
+    return seed not in _BEFORE_LIMITS
+
+
 def has_names(seed: int) -> bool:
     """Return whether the keys of a run are names, whose subscribers come and go."""
     return has_keys(seed) and seed // 512 % 2 == 1 and seed not in _BEFORE_SWITCHES
