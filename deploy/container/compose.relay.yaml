@@ -1,12 +1,11 @@
 # Adds a relay to compose.yaml: classic clients then need only 127.0.0.1:8090; docs/relay.md.
 #   docker compose -f deploy/container/compose.yaml -f deploy/container/compose.relay.yaml up --build --detach --wait
 # If clients reach that port under another address, write RELAY_ADDRESS=HOST:PORT into the file .env.
-# Java up to 4.5.0 also dials the port minus 2: with RELAY_PORT, set RELAY_VIP_PORT to that.
+# For Java up to 4.5.0, add compose.relay-vip.yaml too.
 services:
   network:
     ports:
       - "${HOST_IP:-127.0.0.1}:${RELAY_PORT:-8090}:${RELAY_PORT:-8090}"
-      - "${HOST_IP:-127.0.0.1}:${RELAY_VIP_PORT:-8088}:${RELAY_VIP_PORT:-8088}"
   relay:
     image: ledgermq
     pull_policy: never

@@ -136,7 +136,7 @@ proxy:
     timeoutSeconds: 10
 
 # A relay, through which classic clients reach the cluster from outside: docs/relay.md.
-# Its port is 8080, and 10 higher for each further broker group. Java up to 4.5.0 also dials each minus 2.
+# Its port is 8080, and 10 higher for each further broker group.
 relay:
   enabled: false
   replicas: 1
@@ -145,6 +145,8 @@ relay:
   service: {type: ClusterIP, annotations: {}}
   # With the type NodePort: the node port of 8080.
   nodePort: 30080
+  # Also publish each port minus 2, which Java up to 4.5.0 dials.
+  vipPorts: false
   # Keys of docs/config.md, "mqproxy".
   settings: {}
   secretSettings: {}

@@ -278,7 +278,7 @@ def test_wrong_values_are_rejected_with_their_place(helm, values, error):
 
 def test_relay_is_installed_before_its_load_balancer_has_an_address(render):
     objects = render({"relay": {"enabled": True, "service": {"type": "LoadBalancer"}}})
-    assert [port["port"] for port in objects["Service", "mqrelay"]["spec"]["ports"]] == [8080, 8078]
+    assert [port["port"] for port in objects["Service", "mqrelay"]["spec"]["ports"]] == [8080]
 
 
 @pytest.mark.parametrize(
@@ -293,6 +293,8 @@ def test_relay_is_installed_before_its_load_balancer_has_an_address(render):
 def test_ports_of_the_relay_stay_when_a_group_is_retired(render, address, routed):
     settings = {"remotingAccessAddr": address}
     relay = {"enabled": True, "service": {"type": "NodePort"}, "settings": settings}
+    assert len(render({"relay": relay})["Service", "mqrelay"]["spec"]["ports"]) == 1
+    relay["vipPorts"] = True
     objects = render({"groups": 2, "retiredGroups": ["RaftNode00"], "relay": relay})
     ports = objects["Service", "mqrelay"]["spec"]["ports"]
     assert [(port["port"], port["nodePort"]) for port in ports] == [

@@ -65,7 +65,9 @@ def test_endpoints_for_grpc_clients(tmp_path: Path) -> None:
 @pytest.mark.parametrize("address", ["", "192.0.2.7:80"])
 def test_relay_advertises_the_published_address(tmp_path: Path, address: str) -> None:
     services = yaml.safe_load((FOLDER / "compose.relay.yaml").read_text())["services"]
-    assert [port[-5:-1] for port in services["network"]["ports"]] == ["8090", "8088"]
+    vip = yaml.safe_load((FOLDER / "compose.relay-vip.yaml").read_text())["services"]
+    ports = [[port[-5:-1] for port in one["network"]["ports"]] for one in (services, vip)]
+    assert ports == [["8090"], ["8088"]]
     script = services["relay"]["command"][2].replace("$$", "$").rstrip()
     env = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin", "RELAY_ADDRESS": address}
     printed = subprocess.check_output(

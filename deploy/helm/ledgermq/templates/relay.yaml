@@ -24,10 +24,8 @@ spec:
     {{- range $pod.ports }}
     - name: {{ .name }}
       port: {{ .containerPort }}
-      {{- $nodePort := sub .containerPort 8080 | add $.Values.relay.nodePort }}
-      {{- /* Node ports usually begin at 30000, so a VIP port just below would fail the installation. */}}
-      {{- if and (eq $.Values.relay.service.type "NodePort") (or (ge $nodePort 30000) (lt (int $.Values.relay.nodePort) 30000)) }}
-      nodePort: {{ $nodePort }}
+      {{- if eq $.Values.relay.service.type "NodePort" }}
+      nodePort: {{ sub .containerPort 8080 | add $.Values.relay.nodePort }}
       {{- end }}
     {{- end }}
 ---
@@ -50,7 +48,9 @@ ports:
   {{- $port := add 8080 (mul 10 $number) }}
   {{- $groupPorts = append $groupPorts (printf "RaftNode%02d:%d" $number $port) }}
   - {name: group-{{ $number }}, containerPort: {{ $port }}}
+  {{- if $.Values.relay.vipPorts }}
   - {name: vip-{{ $number }}, containerPort: {{ sub $port 2 }}}
+  {{- end }}
   {{- end }}
 settings:
   enableGrpc: "false"
