@@ -7,7 +7,7 @@ import pytest
 from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData, ProducerData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import request
+from ledgermq.remoting.command import ONEWAY_FLAG, request
 from tests.integration.admin.conftest import mqadmin
 from tests.support import until
 from tests.support.access import ADMIN, APP, READER, signed, write_rules
@@ -106,3 +106,22 @@ async def test_key_of_the_relay_fails_no_send(single, form):
     direct = await codes(leader.config.listen_port)
     assert set(direct) == {ResponseCode.SUCCESS, ResponseCode.MESSAGE_ILLEGAL}
     assert await codes(relayed.port) == direct
+
+
+async def test_backlog_of_one_way_sends_outlasts_its_client(single, monkeypatch):
+    monkeypatch.setattr("ledgermq.proxy.relay.session.WAIT_MS", 1000)
+    leader, relayed = single
+    reader, writer = await asyncio.open_connection(HOST, relayed.port)
+    writer.write(frame.encode(send := send_request("T")))
+    await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+    [session] = relayed.relay._sessions.values()
+    link, backlog, send.flag = session._active, bytearray(), ONEWAY_FLAG
+    write, link.send_bytes = link.send_bytes, lambda data, **_: backlog.extend(data)
+    writer.write(frame.encode(send) * 30)
+    writer.close()
+    await until(lambda: not relayed.relay._sessions)
+    while backlog:  # a slow link
+        write(bytes(backlog[: (size := 4 + int.from_bytes(backlog[:4]))]))
+        del backlog[:size]
+        await asyncio.sleep(0.05)
+    await until(lambda: leader.reader.max_offset("T", 0) == 31)
