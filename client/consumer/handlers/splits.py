@@ -14,12 +14,22 @@ from typing import Final, Generic
 from ledgermq.client.decisions import Reject, Retry
 
 from .ready_queue import D
+from .retry_rules import RetryRules
 
 _DISJOINT_FAILURES: Final = 3
-# The pause after a failed probe doubles.
-FIRST_PAUSE_S, MAX_PAUSE_S = 0.05, 5.0
-MAX_DELAY_S: Final = 60.0
+# The pause after a failed probe grows slowly, because a few good messages may be among bad ones.
+FIRST_PAUSE_S, MAX_PAUSE_S, _GROWTH = 0.02, 5.0, 1.25
+_MIN_RETRY_PAUSE_S, MAX_DELAY_S = 0.1, 60.0
 _MAX_KNOWN: Final = 100_000
+# By name, because each database driver has its own classes: those of PEP 249, and asyncpg's.
+_ROW_ERRORS: Final = {"DataError", "IntegrityError", "IntegrityConstraintViolationError"}
+
+
+def _is_about_data(error: BaseException) -> bool:
+    """Return whether an error shows a bad message. Probes would take hours for many of those."""
+    if isinstance(error, Reject | ValueError | LookupError | TypeError):
+        return not isinstance(error, OSError)  # an invalid certificate is also a ValueError
+    return any(kind.__name__ in _ROW_ERRORS for kind in type(error).__mro__)
 
 
 @dataclass(eq=False)
@@ -37,10 +47,11 @@ class Splits(Generic[D]):
         probe_s: while the worker backs off, the time of its next probe.
     """
 
-    def __init__(self, retry_delay_s: float) -> None:
+    def __init__(self, rules: RetryRules) -> None:
         self.failures = 0
         self.probe_s = 0.0
-        self._retry_delay_s = retry_delay_s
+        self._rules = rules
+        self._was_retry = False
         # Split and batch size by message id, because a returned message may come back.
         self._parts: OrderedDict[str, tuple[Split, int]] = OrderedDict()
         # Since the last success: the ids of the first failed calls, and the batches that timed out.
@@ -72,7 +83,12 @@ class Splits(Generic[D]):
         """Choose among the messages that have used the fewest retries.
 
         Bad messages often come in a row, so it takes the newest and the middle one in turn.
+        A handler may raise `Retry` for every new message, so then those that have waited go first,
+        for half of their retries.
         """
+        if self._was_retry:
+            most = self._rules.max_retries // 2
+            ready = [each for each in ready if 0 < each.message.reconsume_times <= most] or ready
         fewest = min(received.message.reconsume_times for received in ready)
         fresh = [received for received in ready if received.message.reconsume_times == fewest]
         self._probe = fresh[-1 if self.failures % 2 else len(fresh) // 2]
@@ -97,12 +113,14 @@ class Splits(Generic[D]):
         """Record a failure, and limit the next batches of its messages; return their delay."""
         split = self.split_of(batch[0]) or Split()
         is_new = not all(received.message.reconsume_times for received in batch)
-        may_be_outage = is_new and not (split.has_succeeded or isinstance(error, Reject))
+        may_be_outage = is_new and not (split.has_succeeded or _is_about_data(error))
         if may_be_outage:
+            self._was_retry = isinstance(error, Retry)
             self._count(batch)
         if batch[0] is self._probe:
             self._probe, self.probe_s = None, now_s + self._pause_s * may_be_outage
-            self._pause_s = min(self._pause_s * (1 + may_be_outage), MAX_PAUSE_S)
+            if may_be_outage:
+                self._pause_s = min(self._next_pause(error), MAX_PAUSE_S)
         if len(batch) == 1:
             self._parts.pop(batch[0].message.msg_id, None)
             return 0
@@ -116,7 +134,12 @@ class Splits(Generic[D]):
             self._parts.popitem(last=False)
         if split.has_succeeded or not isinstance(error, Retry):
             return 0
-        return min(self._retry_delay_s if error.delay is None else error.delay, MAX_DELAY_S)
+        return min(self._rules.retry_delay_s if error.delay is None else error.delay, MAX_DELAY_S)
+
+    def _next_pause(self, error: BaseException) -> float:
+        if isinstance(error, Retry) and error.delay is not None:
+            return min(2 * self._pause_s, max(error.delay, _MIN_RETRY_PAUSE_S))
+        return _GROWTH * self._pause_s
 
     def _count(self, batch: list[D]) -> None:
         self._lone_failures += len(batch) == 1

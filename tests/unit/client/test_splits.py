@@ -1,13 +1,18 @@
 """Outages, and the bad messages that look like one, in a simulated batch worker."""
 
 import random
+import sqlite3
+import ssl
 from itertools import takewhile
 from types import SimpleNamespace
 
 import pytest
 
 from ledgermq import Reject, Retry
+from ledgermq.client.consumer.handlers.retry_rules import RetryRules
 from ledgermq.client.consumer.handlers.splits import MAX_PAUSE_S, Splits
+
+RULES = RetryRules("G", max_retries=16, retry_delay_s=1)
 
 
 def rows(count, retries=0):
@@ -17,7 +22,7 @@ def rows(count, retries=0):
 
 def drain(ready, error_of):
     """Return time, ids and error of each call; a message that fails alone leaves."""
-    splits, now_s, calls = Splits(1), 0.0, []
+    splits, now_s, calls = Splits(RULES), 0.0, []
     while ready:
         size = ready[0].max_batch or 500
         batch = [*takewhile(lambda row: row.max_batch == ready[0].max_batch, ready[:size])]
@@ -37,10 +42,12 @@ def drain(ready, error_of):
     return calls
 
 
-@pytest.mark.parametrize("error", [ConnectionError(), TimeoutError()])
+@pytest.mark.parametrize(
+    "error", [ConnectionError(), TimeoutError(), sqlite3.OperationalError(), ssl.CertificateError()]
+)
 def test_an_outage_costs_few_calls_and_full_batches_follow(error):
     calls = drain(rows(3000), lambda _, now_s: error if now_s < 60 else None)
-    assert len(calls) < 50
+    assert len(calls) < 70
     assert calls[-1][0] <= 60 + MAX_PAUSE_S
 
 
@@ -56,19 +63,34 @@ def test_an_outage_costs_few_calls_and_full_batches_follow(error):
 )
 def test_bad_messages_are_isolated_with_hardly_a_pause(bad):
     bad = set(bad)
-    calls = drain(rows(1000), lambda ids, _: ValueError() if ids & bad else None)
+    calls = drain(rows(1000), lambda ids, _: RuntimeError() if ids & bad else None)
     assert {min(ids) for _, ids, error in calls if error and len(ids) == 1} == bad
     assert calls[-1][0] < 1
 
 
-@pytest.mark.parametrize(("retries", "error"), [(0, Reject()), (1, ValueError())])
+@pytest.mark.parametrize(("retries", "error"), [(0, Reject()), (1, RuntimeError())])
 def test_rejections_and_retries_never_pause(retries, error):
     assert drain(rows(100, retries), lambda *_: error)[-1][0] == 0
 
 
+@pytest.mark.parametrize("error", [UnicodeError(), KeyError(), sqlite3.IntegrityError()])
+def test_whole_batches_of_invalid_data_never_pause(error):
+    assert drain(rows(1000), lambda *_: error)[-1][0] == 0
+
+
+@pytest.mark.parametrize(
+    ("error", "retries", "chosen"), [(Retry(), 1, 1), (Retry(), 9, 0), (OSError(), 1, 0)]
+)
+def test_a_message_that_has_waited_after_retry_is_the_next_probe(error, retries, chosen):
+    splits = Splits(RULES)
+    for row in rows(3):
+        splits.failed([row], error, 0)
+    assert splits.choose_probe(rows(1, retries) + rows(9), 0).message.reconsume_times == chosen
+
+
 @pytest.mark.parametrize(("delay", "waits"), [(None, 1), (7, 7), (600, 60)])
 def test_a_batch_waits_after_retry_until_a_part_has_succeeded(delay, waits):
-    splits, batch = Splits(1), rows(8)
+    splits, batch = Splits(RULES), rows(8)
     assert splits.failed(batch, Retry(delay), 0) == waits
     assert splits.failed(batch[:4], Retry(delay), 0) == waits
     splits.succeeded(batch[4:])
@@ -76,7 +98,18 @@ def test_a_batch_waits_after_retry_until_a_part_has_succeeded(delay, waits):
 
 
 def test_a_returned_message_keeps_the_size_of_its_part():
-    splits, (again,) = Splits(1), rows(1)
+    splits, (again,) = Splits(RULES), rows(1)
     splits.failed(rows(8), TimeoutError(), 0)
     assert splits.restore_limit(again)
     assert again.max_batch == 1
+
+
+def test_a_few_good_messages_among_bad_ones_are_found_soon():
+    calls = drain(rows(1000), lambda ids, _: OSError() if any(n % 10 for n in ids) else None)
+    assert calls[-1][0] < 10
+
+
+@pytest.mark.parametrize(("delay", "pause_s"), [(0, 0.1), (0.5, 0.5), (60, MAX_PAUSE_S)])
+def test_probes_soon_follow_the_delay_of_a_retry(delay, pause_s):
+    calls = drain(rows(15), lambda *_: Retry(delay))
+    assert calls[-1][0] - calls[-2][0] == pytest.approx(pause_s)
