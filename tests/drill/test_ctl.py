@@ -129,7 +129,9 @@ def test_each_folder_has_a_separate_process(here: Folder) -> None:
     assert has_ended(pid)
 
 
-@pytest.mark.parametrize("old", ["", "not a number\n", "4194000\n", f"{os.getpid()}\n"])
+@pytest.mark.parametrize(
+    "old", ["", "not a number\n", "4194000\n", pytest.param(f"{os.getpid()}\n", id="own")]
+)
 def test_ignores_an_old_pid_file(here: Folder, old: str) -> None:
     (here.path / "namesrv.pid").write_text(old)
     here.ctl("namesrv", "status", code=5)
