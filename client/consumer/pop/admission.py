@@ -95,6 +95,8 @@ class Admission:
         # Brokers count a crash only against a key's first message. So after one, a batch gets two
         # messages of a key, and twice as many with each pop; 0: no limit.
         self._per_key = 0
+        # Of the last ordered pop. Many keys fill the handlers without runs, at a lower cost.
+        self._has_few_keys = False
 
     # --- leasing ------------------------------------------------------------------------------
 
@@ -134,7 +136,7 @@ class Admission:
             return Demand(free) if free > 0 else Reason.SUSPECTS
         if self._expected_limit:
             room, ahead = min(room, self._expected_limit), 0
-        elif self.batch_size == 1 and self._has_runs and self._ready.is_ordered:
+        elif self.batch_size == 1 and self._has_runs and self._has_few_keys:
             per_key = min(self._lookahead.within(_RUN_S), MAX_RUN) or 1
         if self._has_part():
             return Reason.PARTS_FIRST
@@ -175,6 +177,8 @@ class Admission:
             if demand.per_key > 1:
                 self._shared.has_batches = self.batch_size > 1
                 link(arrived, demand.per_key, self.batch_size)
+            keys = sum(leased.following is None for leased in arrived)
+            self._has_few_keys = keys < min(demand.free + demand.ahead, MAX_RUN)
             per_key = 2 if crashed else 2 * self._per_key
             self._per_key = per_key if per_key < self.batch_size else 0
         refused: list[tuple[Leased, int]] = []
