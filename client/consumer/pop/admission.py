@@ -31,7 +31,8 @@ PART_STALL_S, MAX_WAIT_S = 5.0, 60.0
 # A source's turn keeps the free handlers for this long; its broker may be dead.
 TURN_S: Final = 1.0
 # A run has what the handlers finish in this time, up to so many messages.
-_RUN_S, MAX_RUN = 0.2, 20
+_RUN_S, MAX_RUN = 0.2, 48
+_FEW_KEYS: Final = 20
 # The rest of an older run is returned: an operator may have skipped or reset its key.
 _MAX_RUN_AGE_S: Final = 1.0
 # One expiry makes no suspect, or each killed worker would slow down all the others.
@@ -138,6 +139,8 @@ class Admission:
             room, ahead = min(room, self._expected_limit), 0
         elif self.batch_size == 1 and self._has_runs and self._has_few_keys:
             per_key = min(self._lookahead.within(_RUN_S), MAX_RUN) or 1
+            if room > 0 and self._shared.count_waiting():  # its next run needs only one handler
+                room = max(room, per_key)
         if self._has_part():
             return Reason.PARTS_FIRST
         if room > 0:
@@ -178,7 +181,7 @@ class Admission:
                 self._shared.has_batches = self.batch_size > 1
                 link(arrived, demand.per_key, self.batch_size)
             keys = sum(leased.following is None for leased in arrived)
-            self._has_few_keys = keys < min(demand.free + demand.ahead, MAX_RUN)
+            self._has_few_keys = keys < min(demand.free + demand.ahead, _FEW_KEYS)
             per_key = 2 if crashed else 2 * self._per_key
             self._per_key = per_key if per_key < self.batch_size else 0
         refused: list[tuple[Leased, int]] = []
