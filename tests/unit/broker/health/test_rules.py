@@ -204,6 +204,14 @@ CASES = {
         facts([queue(is_popped=True), MOVING], [member(handler=HANGS)]),
         None,
     ),
+    "a collected batch has just started": (
+        facts([queue(is_popped=True, lease_failures=0)], [member(handler={"batch_size": 9})]),
+        None,
+    ),
+    "a batch worker backs off": (
+        facts([queue(is_popped=True)], [member(handler={"batch_size": 9, "failures": 3})]),
+        Kind.RETRIED_MESSAGE,
+    ),
     "an ordered pop fails": (
         facts([queue(is_popped=True, lease_failures=3)], [POPPER]),
         Kind.RETRIED_MESSAGE,
