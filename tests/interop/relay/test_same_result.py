@@ -106,10 +106,13 @@ async def test_commands_have_the_same_result(jdk, tmp_path, tool, has_address):
     for way in "direct", "relayed":
         async with cluster(tmp_path / way, has_address) as (group, relayed, resets):
             address = relayed.address if way == "relayed" else await group.name_server()
+            # Some commands change only the leader, and each cluster elects its own.
+            leader = await group.leader()
+            apps = sorted(group.apps.values(), key=lambda app: app is not leader)
             outputs.append(await run(tool, address, tmp_path))
             await group.same_metadata()
             accounts = [re.sub(r"\d{13}", "*", text) for text in group.accounts()]
-            states.append((accounts, [*map(state_of, group.apps.values())], resets))
+            states.append((accounts, [*map(state_of, apps)], resets))
             assert len(resets) == 1
     assert outputs[1] == outputs[0]
     assert states[1] == states[0]
