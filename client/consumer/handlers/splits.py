@@ -3,9 +3,11 @@
 A failure may mean a bad message, or an outage of the handler's database. A failed batch is split
 into halves, which isolates a bad message. But one bad message cannot fail disjoint calls. After
 several of those the worker *backs off*: it makes only *probes*, calls with one message, until one
-succeeds. A larger probe could not tell an outage from many bad messages.
+succeeds. A larger probe could not tell an outage from many bad messages. Nor can time, so the
+pauses shrink again unless the error itself shows an outage.
 """
 
+import re
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -23,6 +25,13 @@ _MIN_RETRY_PAUSE_S, MAX_DELAY_S = 0.1, 60.0
 _MAX_KNOWN: Final = 100_000
 # By name, because each database driver has its own classes: those of PEP 249, and asyncpg's.
 _ROW_ERRORS: Final = {"DataError", "IntegrityError", "IntegrityConstraintViolationError"}
+# Parts of the names of such classes that show an outage.
+_OUTAGE: Final = re.compile(
+    "Connect|Time[dD]?[oO]ut|Unavailable|Operational|Interface|Network|Transport|SSL|gaierror"
+)
+_MAX_CAUSES: Final = 5
+# Other errors delay the messages behind them for about this long.
+DOUBT_S: Final = 60.0
 
 
 def _is_about_data(error: BaseException) -> bool:
@@ -30,6 +39,16 @@ def _is_about_data(error: BaseException) -> bool:
     if isinstance(error, Reject | ValueError | LookupError | TypeError):
         return not isinstance(error, OSError)  # an invalid certificate is also a ValueError
     return any(kind.__name__ in _ROW_ERRORS for kind in type(error).__mro__)
+
+
+def _shows_outage(error: BaseException) -> bool:
+    """Return whether an error, or one of its causes, is about a service and not about a message."""
+    for _ in range(_MAX_CAUSES):
+        names = " ".join(kind.__name__ for kind in type(error).__mro__)
+        if isinstance(error, Retry) or type(error) is OSError or _OUTAGE.search(names):
+            return True
+        error = error.__cause__ or error.__context__ or error
+    return False
 
 
 @dataclass(eq=False)
@@ -60,6 +79,8 @@ class Splits(Generic[D]):
         self._lone_failures = 0
         self._probe: D | None = None
         self._pause_s = FIRST_PAUSE_S
+        # When the back-off began.
+        self._since_s = 0.0
 
     @property
     def is_backing_off(self) -> bool:
@@ -116,11 +137,11 @@ class Splits(Generic[D]):
         may_be_outage = is_new and not (split.has_succeeded or _is_about_data(error))
         if may_be_outage:
             self._was_retry = isinstance(error, Retry)
-            self._count(batch)
+            self._count(batch, now_s)
         if batch[0] is self._probe:
             self._probe, self.probe_s = None, now_s + self._pause_s * may_be_outage
             if may_be_outage:
-                self._pause_s = min(self._next_pause(error), MAX_PAUSE_S)
+                self._pause_s = min(self._next_pause(error, now_s), MAX_PAUSE_S)
         if len(batch) == 1:
             self._parts.pop(batch[0].message.msg_id, None)
             return 0
@@ -136,16 +157,18 @@ class Splits(Generic[D]):
             return 0
         return min(self._rules.retry_delay_s if error.delay is None else error.delay, MAX_DELAY_S)
 
-    def _next_pause(self, error: BaseException) -> float:
+    def _next_pause(self, error: BaseException, now_s: float) -> float:
         if isinstance(error, Retry) and error.delay is not None:
             return min(2 * self._pause_s, max(error.delay, _MIN_RETRY_PAUSE_S))
+        if now_s - self._since_s > DOUBT_S and not _shows_outage(error):
+            return max(self._pause_s / 2, FIRST_PAUSE_S)
         return _GROWTH * self._pause_s
 
-    def _count(self, batch: list[D]) -> None:
+    def _count(self, batch: list[D], now_s: float) -> None:
         self._lone_failures += len(batch) == 1
         if self.is_backing_off:
             self.failures += 1
             return
         ids = {received.message.msg_id for received in batch}
         self._failed = [*filter(ids.isdisjoint, self._failed), ids]
-        self.failures = len(self._failed)
+        self.failures, self._since_s = len(self._failed), now_s

@@ -10,7 +10,7 @@ import pytest
 
 from ledgermq import Reject, Retry
 from ledgermq.client.consumer.handlers.retry_rules import RetryRules
-from ledgermq.client.consumer.handlers.splits import MAX_PAUSE_S, Splits
+from ledgermq.client.consumer.handlers.splits import DOUBT_S, MAX_PAUSE_S, Splits
 
 RULES = RetryRules("G", max_retries=16, retry_delay_s=1)
 
@@ -42,13 +42,31 @@ def drain(ready, error_of):
     return calls
 
 
-@pytest.mark.parametrize(
-    "error", [ConnectionError(), TimeoutError(), sqlite3.OperationalError(), ssl.CertificateError()]
-)
+def wrapped(cause):
+    error = RuntimeError()
+    error.__cause__ = cause
+    return error
+
+
+OUTAGES = ConnectionError(), TimeoutError(), sqlite3.OperationalError(), ssl.CertificateError()
+
+
+@pytest.mark.parametrize("error", [*OUTAGES, RuntimeError()])
 def test_an_outage_costs_few_calls_and_full_batches_follow(error):
     calls = drain(rows(3000), lambda _, now_s: error if now_s < 60 else None)
     assert len(calls) < 70
     assert calls[-1][0] <= 60 + MAX_PAUSE_S
+
+
+@pytest.mark.parametrize("error", [*OUTAGES, OSError(), Retry(), wrapped(BrokenPipeError())])
+def test_a_long_outage_keeps_the_longest_pause(error):
+    calls = drain(rows(500), lambda _, now_s: error if now_s < 600 else None)
+    assert len(calls) < 70 + 600 / MAX_PAUSE_S
+
+
+@pytest.mark.parametrize("error", [RuntimeError(), AttributeError(), FileNotFoundError()])
+def test_whole_batches_with_an_unknown_error_do_not_take_hours(error):
+    assert drain(rows(1000), lambda *_: error)[-1][0] < DOUBT_S + 40
 
 
 @pytest.mark.parametrize(
