@@ -6,6 +6,7 @@ from typing import Final
 import msgspec
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.compiled import twin_in
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.permissions import FileAccounts
 from ledgermq.remoting.bodies.route import OWN_LANGUAGE
@@ -108,6 +109,12 @@ def head_of(data: bytes) -> Head:
             command.flag,
             _Fields(*map(command.field, _Fields.__struct_encode_fields__)),
         )
+
+
+@twin_in("_relayed_sends", Head=Head)
+def head_of_keyed_send(_data: bytes, /) -> Head | None:
+    """A quicker `head_of` for usual sends with a unique key; else None, as in pure Python."""
+    return None
 
 
 def needs_key(head: Head, data: bytes) -> bool:

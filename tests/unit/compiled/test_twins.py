@@ -33,10 +33,14 @@ from ledgermq.dledger import steady  # noqa: F401 - selects its twins
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry, entry_batch
 from ledgermq.proxy import app  # noqa: F401 - selects its twins
+from ledgermq.proxy.relay import requests as relayed
+from ledgermq.remoting import frame
 from ledgermq.remoting.acl.needs import Perm
+from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.base import as_texts
 from ledgermq.remoting.message import decode_properties, join_properties
 from ledgermq.remoting.message import record as message_record
+from ledgermq.remoting.message.batch import BatchItem, encode_batch
 from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support.fuzz import scaled
 from tests.unit.broker.archive.entries import make_entries
@@ -87,6 +91,7 @@ def test_every_twin_is_built() -> None:
         "as_texts", "decode_properties", "join_properties", "unpack_messages",
         "_decode_v4", "HeaderTable", "read_calls", "frame_responses", "read_usual_send",
         "read_usual_acks", "encode_usual", "sent", "acknowledged", "delivered_at", "sign_usual",
+        "head_of_keyed_send",
     }  # fmt: skip
 
 
@@ -506,6 +511,21 @@ def test_decoded_messages_are_the_same(values, flips, cut, at) -> None:
         for check_crc in (True, False):
             same(decode, memoryview(b"x" + data), 1, check_crc=check_crc)
         same(decode, bytearray(data), at, check_crc=True)
+
+
+@scaled(300)
+@given(st.sampled_from([310, 320]), st.sampled_from(["", "K"]), st.booleans(), FLIPS, CUT)
+def test_only_sends_with_a_key_skip_the_checks_of_the_relay(code, key, has_node, flips, cut):
+    properties = f"A\x01b\x02UNIQ_KEY\x01{key}\x02"
+    ext = dict.fromkeys("befgh", "1") | {"i": properties if code == 310 else "UNIQ_KEY\x01L\x02"}
+    body = encode_batch([BatchItem(0, b"body", properties.encode())])
+    send = request(code, ext | ({"lmqNode": "n0"} if has_node else {}), body)
+    data = frame.encode(send)[4:]
+    expected = relayed.Head(code, send.opaque) if key and not has_node else None
+    assert relayed.head_of_keyed_send(data) == expected
+    if quick := relayed.head_of_keyed_send(data := bytes(spoiled(data, flips, cut))):
+        head = relayed.head_of(data)
+        assert (head.opaque, head.flag, relayed.needs_key(head, data)) == (quick.opaque, 0, False)
 
 
 ARCHIVED = st.tuples(
