@@ -196,7 +196,7 @@ class InternalQueues:
         reserve: bool,
     ) -> list[AppendResult]:
         """Append messages, and list them as running; `on_done` must end the future `done`."""
-        with self.gauge.reserve() if reserve else nullcontext():
+        with self.gauge.reserve() if reserve and self.gauge.is_full else nullcontext():
             placed = self._node.append_all([*map(self._defer, batch)], on_done, is_send=False)
         if not placed:
             raise NotStoredError(str(done.exception()))

@@ -258,7 +258,7 @@ class InvisibleTable:
     @property
     def oldest_note(self) -> int | None:
         """Queue offset of the oldest note that a new leader needs; None: it needs none."""
-        return next((i.note_offset for i in self._pops.values()), None)
+        return next(iter(self._pops.values())).note_offset if self._pops else None
 
     # --- changes ------------------------------------------------------------------------------
 

@@ -71,7 +71,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
     @property
     def visible_ms(self) -> int:
         """When the group may pop the messages again, ms since 1970."""
-        return max(self.waiting.values(), default=0)
+        return max(self.waiting.values()) if self.waiting else 0
 
     def excludes(self, attempt: str, now_ms: int) -> bool:
         """Whether a request gets no messages of the queue now."""
@@ -79,7 +79,10 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
 
     def acknowledged(self, offsets: Collection[int]) -> "OrderedLease":
         """Return the lease without some of its messages."""
-        left = {offset: ms for offset, ms in self.waiting.items() if offset not in offsets}
+        left = self.waiting.copy()
+        for offset in offsets if len(offsets) < len(left) else self.waiting:
+            if offset in offsets:
+                left.pop(offset, None)
         if self.first in offsets:
             return msgspec.structs.replace(self, waiting=left, times=0, expiries=0, error="")
         return msgspec.structs.replace(self, waiting=left)

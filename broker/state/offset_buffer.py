@@ -97,6 +97,17 @@ class OffsetBuffer:
         queues[queue_id] = _Moved(offset, self._writes)
         self._arm()
 
+    def replace(self, group: str, topic: str, queue_id: int, offset: int) -> bool:
+        """Store an offset if the buffer has one of that queue; return whether it has."""
+        try:
+            moved = self._moved[group][topic][queue_id]
+        except KeyError:
+            return False
+        if moved.offset != offset:
+            moved.offset, moved.writes = offset, self._writes
+            self._arm()
+        return True
+
     def put_changed(
         self, group: str, topic: str, offsets: Mapping[int, int], applied: Mapping[int, int]
     ) -> None:

@@ -328,10 +328,11 @@ class Instance:
             ConnectError: the request was not sent.
             ConnectionLostError, RequestTimeoutError: the broker may have executed it.
         """
-        deadline_ms = mono_ms() + timeout_ms
-        await self.connect(address, timeout_ms)
-        left_ms = max(deadline_ms - mono_ms(), 1)
-        return await self.transport.request(address, command, left_ms, on_late)
+        if self.transport.peek(address) is None:
+            deadline_ms = mono_ms() + timeout_ms
+            await self.connect(address, timeout_ms)
+            timeout_ms = deadline_ms - mono_ms()
+        return await self.transport.request(address, command, max(timeout_ms, 1), on_late)
 
     async def call(
         self, what: str, address: str, command: RemotingCommand, timeout_ms: int

@@ -16,6 +16,8 @@ from ledgermq.dledger.errors import CallerError, DiskFullError, StorageError, st
 
 _NAME_DIGITS = 20
 _ZERO_CHUNK = bytes(1 << 20)
+# Linux caches a write as one unit, and each later fsync there visits all of its blocks.
+_ZERO_WRITE_BYTES = 64 << 10
 # The smallest unit that common file systems allocate.
 _BLOCK_BYTES = 4096
 _NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
@@ -151,7 +153,7 @@ class Segments:
         pos = end
         while pos > start:
             base = (pos - 1) - (pos - 1) % self.segment_bytes
-            low = max(start, base, pos - len(_ZERO_CHUNK))
+            low = max(start, base, pos - _ZERO_WRITE_BYTES)
             if base in self._fds:
                 self.write(low, _ZERO_CHUNK[: pos - low])
             pos = low

@@ -156,7 +156,7 @@ class KeyLeases:
 
     def oldest_note(self) -> int | None:
         """Return the queue offset of the oldest note that a new leader needs for the rows."""
-        return self._by_age[0].since.offset if self._by_age else None
+        return self._by_age[0].since.offset if self._kept else None
 
     def first_offsets(self) -> Iterator[tuple[GroupQueue, int]]:
         """Yield the offset of each queue's first message that has a running lease."""
@@ -206,7 +206,7 @@ class KeyLeases:
     def announce(self, queue: GroupQueue, table: KeyTable) -> None:
         """Report the keys that have become ready, unless a pop has taken them since."""
         freed, table.freed = table.freed, []
-        if keys := [key for key in freed if key in table.ready]:
+        if freed and (keys := [key for key in freed if key in table.ready]):
             self.on_ready(queue, keys)
 
     def acknowledge(self, acks: Collection[Ack]) -> list[Ack]:
@@ -343,11 +343,12 @@ class KeyLeases:
 
     def _count(self, kept: _Kept) -> None:
         """Update the totals and the timer after a change; forget a table without rows."""
-        more, kept.size = len(kept.table.rows) - kept.size, len(kept.table.rows)
-        self.size += more
-        self._sizes[kept.queue[:2]] += more
-        if not self._sizes[kept.queue[:2]]:
-            del self._sizes[kept.queue[:2]]
+        if more := len(kept.table.rows) - kept.size:
+            kept.size += more
+            self.size += more
+            self._sizes[kept.queue[:2]] += more
+            if not self._sizes[kept.queue[:2]]:
+                del self._sizes[kept.queue[:2]]
         if kept.parked_size or kept.table.parked:
             self.parked_size += kept.table.parked_size - kept.parked_size
             kept.parked_size = kept.table.parked_size
