@@ -83,6 +83,16 @@ class Search(Struct, eq=False):
     has_waited: bool = False
     is_stopped: bool = False
 
+    @property
+    def is_plain(self) -> bool:
+        """Whether it may take messages without reading them."""
+        return self.codes is None and self.sql is None and not (self.by_priority or self.subscriber)
+
+    @property
+    def free_keys(self) -> int:
+        """The number of keys that its consumer can start at once."""
+        return max(min(self.max_count, self.max_keys, self.header.lmq_free or self.max_keys), 1)
+
     async def will_wait(self) -> None:
         """Prepare for a wait in the middle of the search."""
         self.has_waited = True
