@@ -99,7 +99,8 @@ def _name(kind: str, version: str) -> str:
 def _first_steps(version: str) -> list[str]:
     first, group = _name("T", version), _name("G", version)
     return [
-        f"produce,topic={first},count={SENT},tags=TagA;TagB;TagC",
+        # On a busy machine, the first send of a JVM can take more than the default 3 s.
+        f"produce,topic={first},count={SENT},tags=TagA;TagB;TagC,timeout=20000",
         f"consume,topic={first},group={group},count={SENT}",
         f"find,topic={first},keys=key3;key7",
     ]
