@@ -62,6 +62,7 @@ async def test_clients_send_and_consume_by_tls_while_the_leader_dies(
         with client.session() as session:
             session.begin(f"consume,topic=Loop,group=Reader,count=0,poll=1000,file={consumed}")
             session.begin(f"loop,topic=Loop,threads=4,pause=2,file={acked}")
+            await asyncio.to_thread(session.until, lambda: lines(consumed), 90, "a first delivery")
             await grow()
             leader = await group.leader()
             await group.crash(leader.config.dleger_self_id)
