@@ -5,6 +5,7 @@ from functools import cached_property
 from pathlib import Path
 
 from ledgermq.dledger.disk import Disk
+from ledgermq.dledger.store.segments import translated_errors
 
 # No topic has this character.
 HASHED = "#"
@@ -32,8 +33,9 @@ class TopicFolders:
         self._disk = disk
         # The folders that exist or are reserved, by their names in lower case.
         self._taken: dict[str, tuple[str, ...]] = {}
-        for name in disk.names(parent):
-            self._take(name)
+        with translated_errors(parent, "listing"):
+            for name in disk.names(parent):
+                self._take(name)
 
     def name_of(self, topic: str) -> str:
         """Return the folder that a topic has, or would get now."""
