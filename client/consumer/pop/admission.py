@@ -2,6 +2,8 @@
 
 **Leases:** a message for each free handler. While handlers are quick, also messages *ahead*, so
 that the next pop overlaps them, and *runs* of one key's messages, which need no pop in between.
+While keys *trickle* in, two pops of a source share the free handlers: one waits for its commit, and
+the broker holds the other, which takes the next send in that send's own commit.
 
 **Returns** each message that has waited too long for a handler. After that, the sources with
 backlogs take turns; otherwise all would respond to one free handler, and the slowest would starve.
@@ -33,6 +35,8 @@ TURN_S: Final = 1.0
 # A run has what the handlers finish in this time, up to so many messages.
 _RUN_S, MAX_RUN = 0.2, 48
 _FEW_KEYS: Final = 20
+# With fewer handlers, half of them cannot tell a trickle from a backlog.
+_MIN_SHARED: Final = 4
 # The rest of an older run is returned: an operator may have skipped or reset its key.
 _MAX_RUN_AGE_S: Final = 1.0
 # One expiry makes no suspect, or each killed worker would slow down all the others.
@@ -51,7 +55,7 @@ _MAX_DELAYED: Final = 4
 class Reason(Enum):
     """Why a source may not pop now."""
 
-    NO_FREE_HANDLER = auto()
+    NO_FREE_HANDLER = auto()  # or its second pop has asked for them
     PARTS_FIRST = auto()  # the next free handler takes a part of a failed batch
     SUSPECTS = auto()
     OTHER_SOURCE = auto()  # it is its turn
@@ -82,6 +86,9 @@ class Admission:
         self._lookahead = Lookahead()
         # The sources whose last pop got messages, and whether some of those were ahead.
         self._backlogs: dict[Hashable, bool] = {}
+        # The sources whose last pop got single messages of keys, and fewer than it has asked for.
+        self._trickles: set[Hashable] = set()
+        self._open: dict[Hashable, list[Demand]] = {}
         self._takes_turns = False
         # The pops that have a turn: their free handlers, and the end of the turn.
         self._turns: dict[Hashable, tuple[int, float]] = {}
@@ -117,6 +124,8 @@ class Admission:
         self.line[source] = None
         demand = self._demand(source, ahead, now_s)
         if isinstance(demand, Reason):
+            if source in self._open:  # other sources must not wait for the end of its second pop
+                del self.line[source]
             return demand
         if self._takes_turns:
             free = demand.free - sum(n for n, end_s in self._turns.values() if now_s < end_s)
@@ -126,10 +135,30 @@ class Admission:
                 self._turns[source] = free, now_s + TURN_S
             demand = demand._replace(free=free, may_wait=source not in self._turns)
         del self.line[source]
+        self._open.setdefault(source, []).append(demand)
         return demand
+
+    def second_demand(self, source: Hashable, now_s: float) -> Demand | None:
+        """Like `demand`, for the second pop of a source; None: it needs none."""
+        if self.pops_twice(source) and isinstance(demand := self._demand(source, 0, now_s), Demand):
+            self._open.setdefault(source, []).append(demand)
+            return demand
+        return None
+
+    def pops_twice(self, source: Hashable) -> bool:
+        """Return whether two pops of a source share the free handlers."""
+        return (
+            source in self._trickles
+            and self.capacity >= _MIN_SHARED
+            and not (self._limits or self._expected_limit)
+            and self._lookahead.count() > 0
+        )
 
     def _demand(self, source: Hashable, ahead: int, now_s: float) -> Demand | Reason:
         room, per_key = self.room(), self._per_key or self.batch_size
+        room -= sum(other.free for other in self._open.get(source, ()))
+        if self.pops_twice(source):
+            room = min(room, self.capacity // 2)
         if self.pending or (self._limits and now_s < self._suspects_s + _QUIET_S):
             return Reason.SUSPECTS
         if limit := self._limit(now_s):
@@ -157,8 +186,11 @@ class Admission:
     def _is_part(self, leased: Leased) -> bool:
         return 0 < leased.max_batch < self.batch_size
 
-    def forget(self, source: Hashable) -> None:
-        """Record that the pop of a source has ended, or that it no longer waits for one."""
+    def forget(self, source: Hashable, demand: Demand | None) -> None:
+        """Record that a pop of a source has ended; None: it no longer waits for one."""
+        if others := [other for other in self._open.pop(source, ()) if other is not demand]:
+            self._open[source] = others
+        self._trickles.discard(source)
         self.line.pop(source, None)
         self._turns.pop(source, None)
         self._backlogs.pop(source, None)
@@ -167,7 +199,7 @@ class Admission:
         self, source: Hashable, demand: Demand, found: Found, arrived: list[Leased], now_s: float
     ) -> list[tuple[Leased, int]]:
         """Admit the messages of a pop; return the others, each with its delay in ms."""
-        self.forget(source)
+        self.forget(source, demand)
         self._expected_limit = 0
         if not arrived:
             return []
@@ -182,6 +214,8 @@ class Admission:
                 link(arrived, demand.per_key, self.batch_size)
             keys = sum(leased.following is None for leased in arrived)
             self._has_few_keys = keys < min(demand.free + demand.ahead, _FEW_KEYS)
+            if keys == len(arrived) < demand.free and self.batch_size == 1 and self._has_runs:
+                self._trickles.add(source)
             per_key = 2 if crashed else 2 * self._per_key
             self._per_key = per_key if per_key < self.batch_size else 0
         refused: list[tuple[Leased, int]] = []

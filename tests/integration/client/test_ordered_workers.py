@@ -257,6 +257,17 @@ async def test_an_exit_in_the_event_loop_waits_for_no_timeout(tmp_path: Path, ki
             await asyncio.to_thread(pytest.raises, SystemExit, asyncio.run, work())
 
 
+async def test_a_trickle_of_keys_gets_two_pops_and_a_shutdown_withdraws_both(tmp_path) -> None:
+    async with opened(tmp_path) as shop, shop.consumer() as other:
+        async with running(shop.consumer(), shop.see) as consumer, asyncio.timeout(20):
+            while len(consumer._pops._pops) < 2:
+                await shop.send("a1 b1 c1")
+                await shop.saw("a1#0 b1#0 c1#0")
+                shop.seen.clear()
+        await shop.send("a2 b2")
+        assert [*map(shop.see, await other.receive(timeout=5))] == ["a2#0", "b2#0"]
+
+
 CRASHING_WORKER = """
 import os, sys
 from ledgermq import sync
