@@ -54,11 +54,13 @@ class Progress:
         since_s: it wants the messages of each subscription that were sent from then on.
         handled: bodies, in the order in which their handlers succeeded.
         failed: the bodies for which a handler has failed.
+        returned: the bodies that were seen in the lag of its retry topics.
     """
 
     since_s: dict[Step, float] = field(default_factory=dict)
     handled: list[str] = field(default_factory=list)
     failed: set[str] = field(default_factory=set)
+    returned: set[str] = field(default_factory=set)
 
     def wants(self, sent: Sent) -> bool:
         return any(g.wants(sent.step) and sent.begin_s >= s for g, s in self.since_s.items())
@@ -150,7 +152,9 @@ class Model:
 
     def _may_wait(self, group: str, body: str) -> Manual | None:
         polls = any(member.kind == "PullConsumer" for member in self.story.workers(group))
-        return Manual.NO_RETRIES if polls and body in self.progress[group].failed else None
+        progress = self.progress[group]
+        is_retry = body in progress.failed or body in progress.returned
+        return Manual.NO_RETRIES if polls and is_retry else None
 
     def _may_repeat(self, group: str) -> Manual | None:
         if self._took("kill", name="leader"):

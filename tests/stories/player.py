@@ -18,7 +18,7 @@ from contextlib import AsyncExitStack
 from subprocess import PIPE, STDOUT
 from typing import NoReturn
 
-from ledgermq import Admin, ClientError, Reader
+from ledgermq import Admin, ClientError, MessageQueue, Reader
 
 from .clients import TIMEOUT_S, Member, StepError, is_of_others, open_producer, own, produce
 from .model import Model, Progress, Violation
@@ -45,6 +45,18 @@ async def mqadmin(*arguments: object) -> str:
 
 async def ledgermq(*arguments: object) -> str:
     return await command("ledgermq.local.cli", *arguments)
+
+
+async def read(offsets: dict[MessageQueue, range]) -> Counter[str]:
+    """Count the bodies in some queues."""
+    bodies = Counter[str]()
+    async with Reader(timeout=TIMEOUT_S) as reader:
+        for queue, wanted in offsets.items():
+            offset = wanted.start
+            while offset in wanted and (found := await reader.read(queue, offset)).messages:
+                bodies.update(message.body.decode() for message in found.messages)
+                offset = found.next_offset
+    return bodies
 
 
 def finish(*violations: Violation) -> NoReturn:
@@ -136,7 +148,10 @@ class Player:
             if (left := [model.unfinished(group) for group in awaited]) != before:
                 before, end_s = left, time.monotonic() + model.delivery_bound_s
             elif time.monotonic() > end_s:
-                finish(*model.judge_log(await self._read_log()), *model.judge_arrivals())
+                for group in awaited:
+                    model.progress[group].returned = {*await self._read_retries(group)}
+                if late := list(model.judge_arrivals()):
+                    finish(*model.judge_log(await self._read_log()), *late)
             await asyncio.sleep(0.2)
         await asyncio.sleep(_SETTLE_S)
 
@@ -214,15 +229,13 @@ class Player:
             finish(*found)
 
     async def _read_log(self) -> Counter[str]:
-        stored = Counter[str]()
-        async with Reader(timeout=TIMEOUT_S) as reader:
-            for topic in self._story.topics:
-                for queue, end in (await self._admin.offsets(own(topic))).items():
-                    offset = 0
-                    while offset < end and (found := await reader.read(queue, offset)).messages:
-                        stored.update(message.body.decode() for message in found.messages)
-                        offset = found.next_offset
-        return stored
+        ends = [await self._admin.offsets(own(topic)) for topic in self._story.topics]
+        return await read({queue: range(end) for each in ends for queue, end in each.items()})
+
+    async def _read_retries(self, group: str) -> Counter[str]:
+        lags = await self._admin.lag(own(group))
+        retries = (one for one in lags if one.lag and one.queue.topic.startswith("%RETRY%"))
+        return await read({one.queue: range(one.committed, one.end) for one in retries})
 
     async def _ask_doctor(self) -> None:
         end_s = time.monotonic() + self._model.delivery_bound_s

@@ -75,6 +75,16 @@ def test_model(more: str, stored: str, handled: str, rules: str) -> None:
     assert ", ".join(dict(found)) == rules
 
 
+@pytest.mark.parametrize(("kind", "awaited"), [("PullConsumer", "2"), ("Consumer", "12")])
+def test_only_a_member_that_polls_may_leave_a_returned_message(kind: str, awaited: str) -> None:
+    steps = parse(f"start dledger\ntopic T\ngroup g topics=T\njoin m group=g kind={kind}\nsend T")
+    model = Model(steps[0])
+    model.story = Story(steps)
+    model.sent = [Sent(steps[4], body, None, 0, queue="q") for body in "12"]
+    model.progress["g"] = Progress({steps[2]: 0}, returned={"1"})
+    assert model.awaited() == {"g": [*awaited]}
+
+
 def test_shrinking_keeps_only_the_steps_and_options_that_the_failure_needs() -> None:
     steps = parse(STORY.replace("tag=b", "tag=b count=40 equal=True"))
     shrunk = shrink_story(steps, lambda some: any(step.equal for step in some))
