@@ -58,9 +58,13 @@ class Suite:
         return results.by_urgency(chosen, self.latest)
 
     def of_release(self) -> list[Job]:
-        """Return the jobs of the release check; the longest come first, so that no core idles."""
-        jobs = (job for job in self.jobs if not job.is_soak)
-        return sorted(jobs, key=lambda j: (j.load is Load.ALONE, -self._expected_s.get(j.name, 0)))
+        """Return the jobs of the release check.
+
+        Fresh stories come first, because they fail most often; then the longest, so no core idles.
+        """
+        jobs = [job for job in self.jobs if not job.is_soak]
+        jobs.sort(key=lambda job: (job.load is Load.ALONE, -self._expected_s.get(job.name, 0)))
+        return sorted(jobs, key=lambda job: job.name != "stories/fresh")
 
     def announce(self, jobs: list[Job], lists: bool) -> None:
         """Print the computed time of jobs; with `lists` also each job, and exit."""
