@@ -7,6 +7,7 @@ import pytest
 
 from ledgermq import Admin, Consumer, Producer
 from ledgermq.broker.state import finished_notes
+from ledgermq.client.consumer.pull import member
 from ledgermq.client.consumer.pull.process_queue import ProcessQueue
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.consumer import LockBatchBody
@@ -104,6 +105,17 @@ async def test_a_seek_replays_what_the_previous_holder_has_finished(scene):
     async with scene.worker() as (consumer, done):
         await consumer.seek("earliest")
         await until(lambda: sorted(done) == ALL[1:])
+
+
+async def test_a_stop_soon_after_a_reset_repeats_nothing(scene, monkeypatch):
+    monkeypatch.setattr(member, "_RELOCK_S", 60)
+    async with scene.worker(lambda n: n == 6) as (_, done):
+        await until(lambda: len(done) == 6)
+        await asyncio.sleep(1.5)  # past the rebalances of its start
+        await scene.admin.reset("CG", "T", "earliest")
+        await scene.fill([6, 7])
+        await until(lambda: len(done) == 13)
+    assert await scene.rest() == [6]
 
 
 @pytest.mark.parametrize("is_told", [True, False])
