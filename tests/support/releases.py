@@ -23,6 +23,7 @@ RELEASES = (
     "96e3491c",
     "4488d0dd",
     "b348b5ab",
+    "e1c334c2",
 )
 RELEASE_0_3_0 = RELEASES[5]
 
