@@ -30,6 +30,7 @@ from ledgermq.remoting.bodies.route import (
 )
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.transaction import LateCommit
 from ledgermq.remoting.names import DLQ_PREFIX
 
 K = TypeVar("K")
@@ -65,6 +66,7 @@ class BrokerMetrics:
     store_info: Callable[[], Awaitable[StoreInfo]]
     node_state: Callable[[], Mapping[str, str]]
     consumer_watch: ConsumerWatch
+    late_commits: Mapping[LateCommit, int]
 
     async def collect(self) -> Figures:
         """Read all figures. Only a leader, or a master, knows consumers' lags for certain."""
@@ -119,6 +121,11 @@ class BrokerMetrics:
             "rocketmq_send_to_dlq_messages_total",
             "Messages given up after their last delivery",
             _samples(given_up.items(), lambda group: {"consumer_group": group}),
+        )
+        figures.counter(
+            "ledgermq_transaction_late_commits_total",
+            "Commits that overruled a check's rollback, were refused, or have an unknown outcome",
+            _samples(self.late_commits.items(), lambda result: {"result": result.value}),
         )
 
     def _add_latencies(self, figures: Figures) -> None:

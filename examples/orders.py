@@ -48,10 +48,12 @@ def record(event: str) -> None:
 
 
 def is_recorded(message: MessageExt) -> bool:
-    """Answer a transaction check."""
+    """Answer a transaction check. A row without a time is a fence: `record` then fails."""
     if BUG == "always-commits":
         return True
-    found = db.execute("SELECT 1 FROM recorded WHERE event = ?", (message.body.decode(),))
+    event = (message.body.decode(),)
+    db.execute("INSERT OR IGNORE INTO recorded VALUES (?, NULL)", event)
+    found = db.execute("SELECT 1 FROM recorded WHERE event = ? AND time NOT NULL", event)
     return bool(found.fetchall())
 
 
@@ -70,9 +72,9 @@ async def publish(producer: Producer, order: str, event: str) -> None:
 
 
 async def refund(till: TransactionProducer, number: int) -> None:
-    """Grant a refund in a transaction; decline it if the transaction cannot begin."""
+    """Grant a refund in a transaction; decline it if the transaction cannot begin, or is fenced."""
     event = f"refund-{number}"
-    with suppress(ClientError):
+    with suppress(ClientError, sqlite3.IntegrityError):
         async with till.begin("Refunds", event, key=f"customer-{number % 10}"):
             record(event)
 
@@ -121,7 +123,7 @@ async def worker() -> None:
 
 def check() -> int:
     """Print each difference between the tables with its send time; return the exit code."""
-    recorded = dict(db.execute("SELECT event, time FROM recorded"))
+    recorded = dict(db.execute("SELECT event, time FROM recorded WHERE time NOT NULL"))
     booked: set[str] = set()
     problems = []
     for event, time in db.execute("SELECT event, time FROM booked ORDER BY rowid"):

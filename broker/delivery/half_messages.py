@@ -1,10 +1,13 @@
 """The records of a transaction: half message, committed message and end marker. No I/O.
 
 A half message is stored in `HALF_TOPIC`. The end marker of its transaction is a message in
-`OP_HALF_TOPIC` whose body is the queue offset of the half message.
+`OP_HALF_TOPIC` whose body is the queue offset of the half message. A property of the marker has the
+new `State` of the transaction, and its id.
 """
 
+import re
 from collections.abc import Iterator, Mapping
+from enum import IntEnum
 from typing import Final
 
 from ledgermq.broker.interfaces import OutgoingRecord
@@ -18,6 +21,25 @@ HALVES: Final = (HALF_TOPIC, 0)
 END_MARKERS: Final = (OP_HALF_TOPIC, 0)
 _NO_HOST: Final = bytes(8)
 _END_PROPERTIES: Final = b"TAGS\x01d\x02"
+STATE_PROPERTY: Final = "__END"
+_WITH_STATE: Final = _END_PROPERTIES + STATE_PROPERTY.encode() + b"\x01%d %d\x02"
+_STATE: Final = re.compile(rb"\x02%b\x01([1-6]) (\d{1,19})\x02" % STATE_PROPERTY.encode())
+
+
+class State(IntEnum):
+    """What an end marker says about its transaction; the numbers are stored."""
+
+    UNKNOWN = 0  # the marker is that of a replaced copy, or of an older release
+    COMMITTED = 1
+    ROLLED_BACK = 2  # by the sender
+    DROPPED = 3  # a check has rolled it back
+    ABANDONED = 4  # after the last check
+    REOPENED = 5  # by the sender, after DROPPED
+    RESUMED = 6  # by the sender, after ABANDONED
+
+
+# The states that the sender may overrule, and the state of the transaction once it is open again.
+REOPENS: Final = {State.DROPPED: State.REOPENED, State.ABANDONED: State.RESUMED}
 
 
 def as_half(message: OutgoingRecord) -> OutgoingRecord | None:
@@ -57,9 +79,26 @@ def committed(half: OutgoingRecord, properties: Mapping[str, str], pos: int) -> 
     return message
 
 
-def end_marker(offset: int, now_ms: int) -> OutgoingRecord:
-    """Return the end marker for the half message with this queue offset."""
-    return OutgoingRecord(OP_HALF_TOPIC, 0, b"%d" % offset, _END_PROPERTIES, 0, 0, now_ms, _NO_HOST)
+def end_marker(
+    offset: int, now_ms: int, key: int = 0, state: State = State.UNKNOWN
+) -> OutgoingRecord:
+    """Return the end marker for the half message with this queue offset, of transaction `key`."""
+    properties = _WITH_STATE % (state, key) if state else _END_PROPERTIES
+    return OutgoingRecord(OP_HALF_TOPIC, 0, b"%d" % offset, properties, 0, 0, now_ms, _NO_HOST)
+
+
+def state_in(marker: OutgoingRecord) -> tuple[int, State]:
+    """Return the transaction's id and state in an end marker; UNKNOWN has no id."""
+    found = _STATE.search(marker.properties)
+    return (int(found[2]), State(int(found[1]))) if found else (0, State.UNKNOWN)
+
+
+def half_copy(half: OutgoingRecord, key: int, checks: int) -> OutgoingRecord:
+    """Return a further copy of the half message of transaction `key`."""
+    properties = decode_properties(half.properties)
+    properties[PropertyName.TRAN_PREPARED_QUEUE_OFFSET] = str(key)
+    properties[PropertyName.TRANSACTION_CHECK_TIMES] = str(checks)
+    return copy_to(half, *HALVES, properties)
 
 
 def ended_offsets(marker: OutgoingRecord) -> Iterator[int]:

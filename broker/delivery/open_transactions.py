@@ -13,6 +13,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import Stored
+from ledgermq.remoting.headers.transaction import RENEWED_FOR_MS
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
 from ledgermq.remoting.message.types import SysFlag
 
@@ -20,12 +21,15 @@ from .clock_steps import ClockSteps
 from .half_messages import (
     END_MARKERS,
     HALVES,
+    State,
     end_marker,
     ended_offsets,
     number_of,
+    state_in,
     transaction_key,
 )
 from .internal_queues import InternalQueues, NotStoredError
+from .transaction_states import TransactionStates
 
 
 @dataclass(slots=True)
@@ -40,6 +44,7 @@ class Transaction:
         group: the producer group.
         checks: number of transaction checks that have reached a producer.
         check_ms: when the next check is due, ms since 1970.
+        is_renewed: its sender has postponed that check.
     """
 
     key: int
@@ -49,10 +54,11 @@ class Transaction:
     group: str
     checks: int
     check_ms: int
+    is_renewed: bool = False
 
 
-# A transaction, and the message to append with its end marker; None for a rollback.
-Outcome = tuple[Transaction, OutgoingRecord | None]
+# A transaction, the message to append with its end marker (None for a rollback), and its new state.
+Outcome = tuple[Transaction, OutgoingRecord | None, State]
 
 
 class OpenTransactions:
@@ -60,6 +66,7 @@ class OpenTransactions:
 
     Attributes:
         by_key: the transactions that may be ended now.
+        states: how the others have ended; `recover` replaces this object.
         copying: held while half messages are stored again; `by_key` lacks them during that time.
         removal_pos: half messages before this log position must move out of their file.
     """
@@ -81,6 +88,7 @@ class OpenTransactions:
         # Number of clock steps that are applied to the check times.
         self._known_steps = 0
         self.by_key: dict[int, Transaction] = {}
+        self.states = TransactionStates(queues, reader, 0)
         self.copying = asyncio.Lock()
         self.removal_pos = 0
         # The transactions whose end marker is not committed yet, by queue offset.
@@ -111,6 +119,12 @@ class OpenTransactions:
                 transaction.check_ms += step_ms
         return now_ms
 
+    def renew(self, transaction: Transaction) -> None:
+        """Postpone the next check, because the sender is still at work."""
+        due_ms = self.now_ms() + max(self._config.transaction_timeout_ms, RENEWED_FOR_MS)
+        transaction.check_ms = max(transaction.check_ms, due_ms)
+        transaction.is_renewed = True
+
     # --- ending -------------------------------------------------------------------------------
 
     def check_room(self, transaction: Transaction, copy: OutgoingRecord) -> None:
@@ -124,8 +138,30 @@ class OpenTransactions:
         elif self._queues.gauge.is_full:
             self._queues.check_room()
 
-    async def finish(self, outcomes: Sequence[Outcome], *, reserve: bool = True) -> None:
-        """Append the messages and end markers of transactions, and wait for the commit.
+    async def revise(self, records: list[OutgoingRecord]) -> None:
+        """Append half messages and markers of ended transactions; the rules of `finish` apply."""
+        try:
+            await self._queues.append(records, reserve=True)
+        except PeerError:
+            self._on_unknown_outcome()
+            raise
+        for record in records:
+            if (record.topic, record.queue_id) == END_MARKERS:
+                self._apply(record)
+
+    def _apply(self, marker: OutgoingRecord) -> None:
+        key, state = state_in(marker)
+        if state:
+            self.states[key] = state
+
+    async def finish(
+        self,
+        outcomes: Sequence[Outcome],
+        notes: Sequence[OutgoingRecord] = (),
+        *,
+        reserve: bool = True,
+    ) -> None:
+        """Append the messages and end markers of transactions, then `notes`; await the commit.
 
         Call `keep_position` first, then check that the transactions are open. No other task may run
         between these calls. With `reserve`, this works on a disk that is too full for sends.
@@ -136,22 +172,25 @@ class OpenTransactions:
         """
         now_ms = self.now_ms()
         records: list[OutgoingRecord] = []
-        for transaction, message in outcomes:
+        for transaction, message, state in outcomes:
             self._ending[transaction.offset] = self.by_key.pop(transaction.key)
             if message is not None:
                 records.append(message)
-            records.append(end_marker(transaction.offset, now_ms))
+            records.append(end_marker(transaction.offset, now_ms, transaction.key, state))
         try:
-            await self._queues.append(records, reserve=reserve)
+            await self._queues.append([*records, *notes], reserve=reserve)
         except NotStoredError:
-            self.by_key.update((transaction.key, transaction) for transaction, _ in outcomes)
+            self.by_key.update((transaction.key, transaction) for transaction, *_ in outcomes)
             raise
         except PeerError:
             self._on_unknown_outcome()
             raise
         finally:
-            for transaction, _ in outcomes:
+            for transaction, *_ in outcomes:
                 del self._ending[transaction.offset]
+        for transaction, _, state in outcomes:
+            if state:
+                self.states[transaction.key] = state
 
     def store_progress(self) -> None:
         """Store the queue offset of the oldest half message that a new leader needs."""
@@ -179,7 +218,9 @@ class OpenTransactions:
         """Give a new copy the check time of the old one, or frequent moves prevent all checks."""
         await self.read_new()
         if copy := self.by_key.get(moved.key):
-            copy.check_ms = min(copy.check_ms, moved.check_ms)
+            copy.is_renewed = moved.is_renewed
+            if moved.is_renewed or moved.check_ms < copy.check_ms:
+                copy.check_ms = moved.check_ms
 
     def _transaction(self, stored: Stored, now_ms: int) -> Transaction:
         properties = decode_properties(stored.message.properties)
@@ -204,6 +245,8 @@ class OpenTransactions:
         async with self._reading:  # a read in progress would move `_next` past older half messages
             self.by_key.clear()
             self._next = max(self._queues.offset(HALVES), self._reader.min_offset(*HALVES))
+        markers_end = self._reader.max_offset(*END_MARKERS)
+        self.states = TransactionStates(self._queues, self._reader, markers_end)
         replaced = await self.read_new()
         if not self.by_key:
             return
@@ -213,24 +256,29 @@ class OpenTransactions:
             async for copy in self._queues.uncounted()
             if copy.sys_flag & SysFlag.TRANSACTION_MASK == SysFlag.TRANSACTION_COMMIT
         }
-        missing = [offset for offset in replaced if offset not in ended]
+        now_ms = self.now_ms()
+        missing = [end_marker(offset, now_ms) for offset in replaced if offset not in ended]
         for key, transaction in list(self.by_key.items()):
             if transaction.offset in ended:
                 del self.by_key[key]
             elif transaction.pos in committed:
                 del self.by_key[key]
-                missing.append(transaction.offset)
+                missing.append(end_marker(transaction.offset, now_ms, key, State.COMMITTED))
         if missing:
             await self._queues.keep_position()
-            now_ms = self.now_ms()
-            await self._queues.append([end_marker(o, now_ms) for o in missing], reserve=True)
+            await self.revise(missing)
+        # Renewals are not in the log, so the senders need time to repeat them.
+        due_ms = self.now_ms() + min(self._config.transaction_timeout_ms, RENEWED_FOR_MS)
+        for transaction in self.by_key.values():
+            transaction.check_ms = max(transaction.check_ms, due_ms)
 
     async def _ended_since(self, time_ms: int) -> set[int]:
-        """Return the queue offsets of the half messages with an end marker since `time_ms`."""
+        """Apply the end markers since `time_ms`; return the offsets of their half messages."""
         ended: set[int] = set()
         offset = await self._reader.offset_by_time(*END_MARKERS, time_ms, upper=False)
         while markers := await self._queues.read(END_MARKERS, offset):
             for stored in markers:
                 ended.update(ended_offsets(stored.message))
+                self._apply(stored.message)
             offset = markers[-1].offset + 1
         return ended

@@ -2,11 +2,16 @@
 
 One task serves all requests. It reads the half messages of a batch together, and appends all
 outcomes at once. The requests that arrive until that append is committed are the next batch.
+
+A check may take a slow transaction for a failed one. So after a check's rollback, or after the last
+check, the sender's next request reopens the transaction: the half message is stored again, and ends
+like any other. A commit and the sender's own rollback are final.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ledgermq.base.errors import LedgerMQError, PeerError
@@ -16,10 +21,17 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state.topics import queue_now
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.headers.transaction import (
+    HAS_ENDED,
+    WAS_COMMITTED,
+    WAS_ROLLED_BACK,
+    LateCommit,
+)
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
 
-from .half_messages import HALVES, committed, transaction_key
+from .half_messages import HALVES, REOPENS, State, committed, end_marker, half_copy, transaction_key
 from .internal_queues import InternalQueues, NoRoomError, NotStoredError
+from .late_commits import LateCommits, describe, note
 from .leader_service import LeaderService
 from .open_transactions import OpenTransactions, Outcome
 
@@ -28,28 +40,36 @@ _MAX_BATCH: Final = 256
 _MAX_BATCH_BYTES: Final = 1 << 20
 # Further requests get SYSTEM_BUSY. A connection then pauses and retries its one-way requests.
 _MAX_WAITING: Final = 10_000
+_REMARKS: Final = {
+    State.COMMITTED: WAS_COMMITTED,
+    **dict.fromkeys((State.ROLLED_BACK, *REOPENS), WAS_ROLLED_BACK),
+}
 
 
 class EndRequest(NamedTuple):
-    """A producer's request to commit or roll back a transaction.
+    """A producer's request to commit, roll back or renew a transaction.
 
     Attributes:
         group: the producer group.
         offset: queue offset of any copy of the half message.
         pos: physical offset of the same copy.
-        commit: whether to deliver the message.
+        commit: whether to deliver the message; None: the sender leaves the transaction open.
         may_end: returns whether the producer may end a transaction of a topic.
         on_done: gets the result. Error codes: SYSTEM_ERROR, the transaction is unknown or has
             ended; NO_PERMISSION; TOPIC_NOT_EXIST or MESSAGE_ILLEGAL, the message cannot be
             stored and the transaction stays open; others: the producer should retry.
+        from_check: it responds to a check, so it may come from any producer of the group.
+        renews: the sender is still at work.
     """
 
     group: str
     offset: int
     pos: int
-    commit: bool
+    commit: bool | None
     may_end: Callable[[str], bool]
     on_done: OnWritten
+    from_check: bool = False
+    renews: bool = False
 
 
 class _End(NamedTuple):
@@ -59,6 +79,16 @@ class _End(NamedTuple):
     key: int
     half: OutgoingRecord
     properties: dict[str, str]
+    store_ms: int
+
+
+@dataclass(slots=True)
+class _Decisions:
+    """The result of a batch: outcomes by transaction, and what follows once they are committed."""
+
+    outcomes: dict[int, Outcome] = field(default_factory=dict)
+    responses: list[tuple[EndRequest, PeerError | None]] = field(default_factory=list)
+    late: list[tuple[LateCommit, str]] = field(default_factory=list)
 
 
 class TransactionEnds:
@@ -71,6 +101,8 @@ class TransactionEnds:
         node: BrokerNode,
         queues: InternalQueues,
         hold: Callable[[OutgoingRecord], OutgoingRecord],
+        *,
+        late: LateCommits,
     ) -> None:
         """Create an empty queue.
 
@@ -80,12 +112,14 @@ class TransactionEnds:
             node: has the topics.
             queues: reads the half messages.
             hold: addresses a committed message that has a delay to the queue where it waits.
+            late: reports the commits that come after a rollback.
         """
         self._service = service
         self._table = table
         self._node = node
         self._queues = queues
         self._hold = hold
+        self._late = late
         self._waiting: deque[EndRequest] = deque()
         self._task: asyncio.Task[None] | None = None
 
@@ -135,6 +169,9 @@ class TransactionEnds:
                         halves[stored.offset] = stored
                         unread.discard(stored.offset)
                         size += len(stored.message.body)
+                if request.commit and request.offset not in halves:
+                    name = f"the half message at byte {request.pos} of group {request.group[:255]}"
+                    self._late.report(LateCommit.UNKNOWN, name)
                 batch.append(_with_half(request, halves.get(request.offset)))
             except LedgerMQError as e:
                 request.on_done(_as_response(e))
@@ -154,25 +191,36 @@ class TransactionEnds:
 
     async def _end_all(self, batch: Sequence[_End]) -> None:
         """Append the outcomes of a batch, and call `on_done` of each request."""
-        unanswered = [end.request for end in batch]
+        decided = _Decisions(responses=[(end.request, None) for end in batch])
         error: PeerError | None = None
         try:
             if batch:
-                unknown = await self._prepare(batch)
-                unanswered, outcomes = self._decide(batch, unknown)
-                if outcomes:
-                    await self._table.finish(outcomes)
+                # The senders know the outcomes better than the checks do.
+                batch = sorted(batch, key=lambda end: end.request.from_check)
+                decided = self._decide(batch, await self._prepare(batch))
+                await self._store(decided)
         except LedgerMQError as e:
             error = _as_response(e)
 
-        def respond(outcome: PeerError | None) -> None:
-            for request in unanswered:
-                request.on_done(outcome)
+        def respond(failure: PeerError | None) -> None:
+            for request, refusal in decided.responses:
+                request.on_done(error or refusal or failure)
 
         self._node.confirming(respond)(error)
 
-    async def _prepare(self, batch: Sequence[_End]) -> PeerError:
-        """Wait until `finish` may be called; return the error for transactions that are not open.
+    async def _store(self, decided: _Decisions) -> None:
+        now_ms = self._table.now_ms()
+        notes = [record for late in decided.late for record in note(*late, now_ms)]
+        if decided.outcomes or notes:
+            await self._table.finish(list(decided.outcomes.values()), notes)
+        for late in decided.late:
+            self._late.report(*late)
+
+    async def _prepare(self, batch: Sequence[_End]) -> PeerError | None:
+        """Reopen the transactions whose sender overrules a check; wait until `finish` may run.
+
+        Returns:
+            The error for transactions that are not in the table, if the log is unreadable.
 
         Raises:
             NotStoredError, PeerError: this node ends no transactions now.
@@ -180,57 +228,116 @@ class TransactionEnds:
         table = self._table
         while True:
             await self._service.ready()
+            states = table.states
             async with table.copying:
-                unknown = PeerError(ResponseCode.SYSTEM_ERROR, "the transaction has ended already")
-                if any(end.key not in table.by_key for end in batch):
-                    try:
-                        await table.read_new()
-                    except PeerError as e:
-                        unknown = e
+                unreadable = await self._look_up(batch)
                 await self._queues.keep_position()
-                if self._service.is_ready:  # during a recovery, the table also has ended ones
-                    return unknown
+                # During a recovery, the table also has ended transactions.
+                if self._service.is_ready and table.states is states:
+                    if unreadable or not (records := self._revisions(batch)):
+                        return unreadable
+                    await table.revise(records)
 
-    def _decide(
-        self, batch: Sequence[_End], unknown: PeerError
-    ) -> tuple[list[EndRequest], list[Outcome]]:
-        """Return the valid requests and their outcomes; reject the others.
+    async def _look_up(self, batch: Sequence[_End]) -> PeerError | None:
+        """Read the log for the transactions that are not in the table; return a read's error."""
+        table = self._table
+        try:
+            if any(end.key not in table.by_key for end in batch):
+                await table.read_new()
+            for end in batch:
+                if end.key not in table.by_key:
+                    await table.states.load(end.key, end.store_ms)
+        except PeerError as e:
+            return e
+        return None
 
-        Of several requests for one transaction, the first wins.
-        """
-        accepted: list[EndRequest] = []
-        outcomes: dict[int, Outcome] = {}
-        for end in batch:
-            if end.key in outcomes or end.key not in self._table.by_key:
-                end.request.on_done(unknown)
+    def _revisions(self, batch: Sequence[_End]) -> list[OutgoingRecord]:
+        """Return the records by which senders reopen a transaction, or make its rollback final."""
+        table = self._table
+        revised: dict[int, list[OutgoingRecord]] = {}
+        for request, key, half, properties, _ in batch:
+            if key in table.by_key or key in revised or request.from_check:
                 continue
+            state = REOPENS.get(table.states[key])
+            if not state or not request.may_end(properties.get(PropertyName.REAL_TOPIC, "")):
+                continue
+            if request.commit is False:
+                revised[key] = [end_marker(request.offset, table.now_ms(), key, State.ROLLED_BACK)]
+            elif self._fits(copy := half_copy(half, key, 0)):
+                # If a crash leaves only the copy, the transaction is open all the same.
+                revised[key] = [copy, end_marker(request.offset, table.now_ms(), key, state)]
+        return [record for records in revised.values() for record in records]
+
+    def _fits(self, copy: OutgoingRecord) -> bool:
+        try:
+            if self._queues.gauge.is_full:
+                self._queues.check_room()
+        except NoRoomError:
+            return False
+        return self._node.records.misfit(copy) is None
+
+    def _decide(self, batch: Sequence[_End], unreadable: PeerError | None) -> _Decisions:
+        """Reject the invalid requests, and decide the others; a transaction's first end wins."""
+        decided = _Decisions()
+        for end in batch:
             try:
-                outcomes[end.key] = self._outcome(end)
+                _check_permission(end)
+                if end.key in decided.outcomes:
+                    _refuse(end, decided.outcomes[end.key][2], decided)
+                elif end.key in self._table.by_key:
+                    self._accept(end, decided)
+                elif unreadable:
+                    end.request.on_done(unreadable)
+                else:
+                    _refuse(end, self._table.states[end.key], decided)
             except LedgerMQError as e:
                 end.request.on_done(_as_response(e))
-            else:
-                accepted.append(end.request)
-        return accepted, list(outcomes.values())
+        return decided
 
-    def _outcome(self, end: _End) -> Outcome:
-        """Check one request, so that it cannot make the append of the whole batch fail."""
+    def _accept(self, end: _End, decided: _Decisions) -> None:
+        request, transaction = end.request, self._table.by_key[end.key]
+        if request.commit:
+            decided.outcomes[end.key] = transaction, self._message(end), State.COMMITTED
+            if self._table.states[end.key] is State.REOPENED:
+                decided.late.append((LateCommit.OVERRULED, describe(end.properties)))
+        elif request.commit is not None:
+            state = State.DROPPED if request.from_check else State.ROLLED_BACK
+            decided.outcomes[end.key] = transaction, None, state
+        elif request.renews:
+            self._table.renew(transaction)
+        decided.responses.append((request, None))
+
+    def _message(self, end: _End) -> OutgoingRecord:
+        """Return a commit's message; check it, so that it cannot fail the whole batch's append."""
         transaction, node = self._table.by_key[end.key], self._node
         message = committed(end.half, end.properties, transaction.pos)
-        if not end.request.may_end(message.topic):
-            raise PeerError(
-                ResponseCode.NO_PERMISSION,
-                f"AclException: No permission to end this transaction: it needs PUB of topic"
-                f" {message.topic}",
-            )
-        if not end.request.commit:
-            return transaction, None
         if topic := node.metadata.topics.get(message.topic):
             message.queue_id = queue_now(topic, message.queue_id, message.properties)
         message = self._hold(message)
         self._table.check_room(transaction, message)
         if rejection := node.refuse_topic(message.topic) or node.records.misfit(message):
             raise rejection  # not SYSTEM_BUSY: its retries would block the connection
-        return transaction, message
+        return message
+
+
+def _check_permission(end: _End) -> None:
+    topic = end.properties.get(PropertyName.REAL_TOPIC, "")
+    if not end.request.may_end(topic):
+        raise PeerError(
+            ResponseCode.NO_PERMISSION,
+            f"AclException: No permission to end this transaction: it needs PUB of topic {topic}",
+        )
+
+
+def _refuse(end: _End, state: State, decided: _Decisions) -> None:
+    """Respond with the outcome of an ended transaction, and report a commit that conflicts."""
+    request, remark = end.request, _REMARKS.get(state, HAS_ENDED)
+    decided.responses.append((request, PeerError(ResponseCode.SYSTEM_ERROR, remark)))
+    # After the sender's rollback, a correct check may find the row of the sender's next attempt.
+    matters = state in REOPENS if request.from_check else state is not State.COMMITTED
+    if request.commit and matters:
+        result = LateCommit.REFUSED if state in _REMARKS else LateCommit.UNKNOWN
+        decided.late.append((result, describe(end.properties)))
 
 
 def _with_half(request: EndRequest, stored: Stored | None) -> _End:
@@ -245,7 +352,8 @@ def _with_half(request: EndRequest, stored: Stored | None) -> _End:
         raise PeerError(
             ResponseCode.SYSTEM_ERROR, f"the half message is not of producer group {request.group}"
         )
-    return _End(request, transaction_key(stored, properties), stored.message, properties)
+    key = transaction_key(stored, properties)
+    return _End(request, key, stored.message, properties, stored.store_ms)
 
 
 def _as_response(error: LedgerMQError) -> PeerError:

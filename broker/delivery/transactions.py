@@ -23,12 +23,12 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import copy_to, read_stored
 from ledgermq.broker.state.topics import new_one_queue_topic
-from ledgermq.remoting.message.properties import PropertyName, decode_properties
 from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC
 
 from .clock_steps import ClockSteps
-from .half_messages import HALVES
+from .half_messages import HALVES, State, half_copy
 from .internal_queues import InternalQueues, NotStoredError
+from .late_commits import LateCommits
 from .leader_service import LeaderService
 from .open_transactions import OpenTransactions, Transaction
 from .transaction_ends import EndRequest, TransactionEnds
@@ -52,7 +52,11 @@ SendCheck = Callable[[str, bytes, int, Callable[[], None]], None]
 
 
 class TransactionService(LeaderService):
-    """Ends transactions, and sends transaction checks for those that stay open."""
+    """Ends transactions, and sends transaction checks for those that stay open.
+
+    Attributes:
+        late_commits: those that came after a rollback.
+    """
 
     def __init__(
         self,
@@ -83,7 +87,8 @@ class TransactionService(LeaderService):
         self._reader = reader
         self._send_check = send_check
         self._open = OpenTransactions(config, queues, reader, steps, self._recover_again)
-        self._ends = TransactionEnds(self, self._open, node, queues, hold)
+        self.late_commits = LateCommits(queues, reader)
+        self._ends = TransactionEnds(self, self._open, node, queues, hold, late=self.late_commits)
         # The transactions whose half message the next round stores again.
         self._stale: list[Transaction] = []
 
@@ -98,7 +103,7 @@ class TransactionService(LeaderService):
             self._changed.set()
 
     def end(self, request: EndRequest) -> None:
-        """Commit a transaction, or roll it back."""
+        """Commit a transaction, roll it back, or renew it."""
         self._ends.add(request)
 
     @override
@@ -153,25 +158,32 @@ class TransactionService(LeaderService):
         now_ms = self._open.now_ms()
         due = [t for t in self._open.by_key.values() if t.check_ms <= now_ms]
         for transaction in sorted(due, key=attrgetter("check_ms")):
-            if transaction in self._open:
+            if transaction in self._open and transaction.check_ms <= now_ms:
                 await self._check(transaction, now_ms)
+        renewed = (t for t in self._open.by_key.values() if t.is_renewed)
+        self._stale += (t for t in renewed if self._is_old(t, now_ms))
+
+    def _is_old(self, transaction: Transaction, now_ms: int) -> bool:
+        is_far = self._queues.end_pos() - transaction.pos > _OLD_BYTES
+        return is_far or now_ms - transaction.store_ms > self._old_ms
 
     async def _check(self, transaction: Transaction, now_ms: int) -> None:
         transaction.check_ms = now_ms + self._config.transaction_check_interval_ms
+        transaction.is_renewed = False
         record = await self._reader.read_record(transaction.pos)
-        if transaction not in self._open:
-            return  # it has ended during the read
+        if transaction not in self._open or transaction.is_renewed:
+            return  # it was ended or renewed during the read
         if record is None:
             self._drop_lost(transaction)
             return
         if transaction.checks >= self._config.transaction_check_max:
-            await self._abandon(transaction, read_stored(record))
+            async with self._open.copying:  # a commit waits, and then reopens the transaction
+                await self._abandon(transaction, read_stored(record))
             return
         number = transaction.checks + 1
         on_reached = partial(self._count, transaction.key, number)
         self._send_check(transaction.group, record, number, on_reached)
-        is_far = self._queues.end_pos() - transaction.pos > _OLD_BYTES
-        if transaction.checks < number and (is_far or now_ms - transaction.store_ms > self._old_ms):
+        if transaction.checks < number and self._is_old(transaction, now_ms):
             self._stale.append(transaction)
 
     def _count(self, key: int, number: int) -> None:
@@ -197,7 +209,7 @@ class TransactionService(LeaderService):
         if transaction in self._open:
             copy = copy_to(half, CHECK_MAX_TIME_TOPIC, 0)
             self._open.check_room(transaction, copy)
-            await self._open.finish([(transaction, copy)])
+            await self._open.finish([(transaction, copy, State.ABANDONED)])
 
     def _drop_lost(self, transaction: Transaction) -> None:
         log.error(
@@ -231,15 +243,15 @@ class TransactionService(LeaderService):
             self._drop_lost(transaction)
             return
         half, must_move = read_stored(record), transaction.pos < self._open.removal_pos
-        properties = decode_properties(half.properties)
-        properties[PropertyName.TRAN_PREPARED_QUEUE_OFFSET] = str(transaction.key)
-        properties[PropertyName.TRANSACTION_CHECK_TIMES] = str(transaction.checks)
-        copy = copy_to(half, *HALVES, properties)
+        copy = half_copy(half, transaction.key, transaction.checks)
         if self._node.records.misfit(copy) is None:
             if must_move:
                 self._open.check_room(transaction, copy)
-            await self._open.finish([(transaction, copy)], reserve=must_move)
-            if must_move:
+            # The next leader reads only the markers behind the newest copy.
+            is_reopened = self._open.states[transaction.key] is State.REOPENED
+            state = State.REOPENED if is_reopened else State.UNKNOWN
+            await self._open.finish([(transaction, copy, state)], reserve=must_move)
+            if must_move or transaction.is_renewed:
                 await self._open.keep_check_time(transaction)
         elif must_move:
             await self._abandon(transaction, half)

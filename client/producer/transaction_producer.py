@@ -1,14 +1,21 @@
 """A producer whose messages are delivered only if the application's own work succeeds."""
 
+import asyncio
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable
+from contextlib import suppress
 from datetime import datetime
 from enum import Enum
 from functools import partial
 from types import FunctionType, MethodType
 from typing import Any
 
+from msgspec.structs import replace
+
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.arguments import Seconds, check_functions, result_of
 from ledgermq.client.async_with import block
 from ledgermq.client.connection.encryption import Tls
@@ -21,6 +28,10 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.transaction import (
+    HAS_ENDED,
+    RENEW_MS,
+    WAS_COMMITTED,
+    WAS_ROLLED_BACK,
     CheckTransactionStateRequest,
     EndTransactionRequest,
 )
@@ -45,6 +56,9 @@ _once = LogOnce(log)
 # True: commit, False: roll back, None: not known yet, ask again later.
 Outcome = bool | None
 Check = Callable[[MessageExt], Outcome | Awaitable[Outcome]]
+
+# A block renews its transaction for so long; an unconfirmed commit is repeated for as long.
+_MAX_RENEWED_MS = 300_000
 
 _RETURN_BOOL = "Return True to commit, False to roll back, or None"
 
@@ -79,6 +93,7 @@ class TransactionProducer(Producer):
             has raised, or this program or the connection was lost. It asks any producer of the
             group. The function gets the message; it returns True for a commit, False for a
             rollback, and None if the outcome is not known yet. It may be a coroutine function.
+            Before it returns False, it should make sure that the database can no longer commit.
         tls, timeout, compress, serializer, in_flight, hooks, access_key, secret_key: see
             `Producer`.
     """
@@ -114,6 +129,8 @@ class TransactionProducer(Producer):
         )
         check_functions(check=check)
         self.check = check
+        # The timer or task that renews each running block, by message id.
+        self._renewals: dict[str, asyncio.TimerHandle | asyncio.Task[None]] = {}
         self._calls = ProducerCalls(self._instance)
         self._instance.answers_checks = True
 
@@ -144,6 +161,9 @@ class TransactionProducer(Producer):
         The broker asks `check` later if the block raises or is cancelled, because a database may
         have committed all the same, and if the end of the transaction cannot be confirmed within
         the timeout. Both are logged.
+
+        A running block postpones the checks for up to five minutes. If a check rolls the
+        transaction back all the same, the block's commit overrules it.
         """
         message = self._message(
             topic,
@@ -154,6 +174,7 @@ class TransactionProducer(Producer):
             key=key,
             priority=priority,
         )
+        begin_ms = mono_ms()
         with observed(self._hooks, "sending", message.topic, message.properties, 1):
             out = self._prepare(message)
             out.sys_flag |= SysFlag.TRANSACTION_PREPARED
@@ -171,55 +192,164 @@ class TransactionProducer(Producer):
             transaction_id=out.msg_id,
             topic=out.topic,
         )
+        self._renewals[out.msg_id] = asyncio.get_running_loop().call_later(
+            (begin_ms + RENEW_MS - mono_ms()) / 1000, self._start_renewals, transaction, header
+        )
         end = partial(self._end, transaction, header, self._timeout_ms(timeout))
         try:
-            yield transaction
+            try:
+                yield transaction
+            finally:
+                transaction._has_ended = True
+                # A check may have rolled back a slow block, and then the broker asks no more.
+                is_slow = mono_ms() - begin_ms >= RENEW_MS
+                if renewal := self._renewals.pop(out.msg_id, None):
+                    renewal.cancel()
         except BaseException as e:
-            transaction._has_ended = True
             if transaction.is_rolled_back:
-                await end()
+                await end(is_slow)
             else:
                 name = self._instance.transport.name
                 log.info("%s: the broker will ask for transaction %s: %r", name, out.msg_id, e)
+                if is_slow and not isinstance(e, GeneratorExit):
+                    await wait_up_to(RENEW_MS / 1000, self._keep_open(transaction, header))
             raise
-        transaction._has_ended = True
-        await end()
+        await end(is_slow)
+
+    # --- renewals -----------------------------------------------------------------------------
+
+    def _start_renewals(self, transaction: Transaction, header: EndTransactionRequest) -> None:
+        if not self._instance.transport.closed:
+            work = self._renew(transaction, replace(header, lmq_running=True))
+            self._renewals[header.msg_id] = self._instance.spawn("transaction renewal", work)
+
+    async def _renew(self, transaction: Transaction, header: EndTransactionRequest) -> None:
+        deadline_ms = mono_ms() + _MAX_RENEWED_MS
+        while (now_ms := mono_ms()) < deadline_ms and not transaction._has_ended:
+            await self._keep_open(transaction, header)
+            await asyncio.sleep((now_ms + RENEW_MS - mono_ms()) / 1000)
+        if self._renewals.pop(header.msg_id, None):
+            log.warning(
+                "%s: the block of transaction %s still runs after %d s, so the broker will ask"
+                " `check`. Give the calls in the block a timeout",
+                self._instance.transport.name,
+                header.msg_id,
+                _MAX_RENEWED_MS // 1000,
+            )
+
+    async def _keep_open(self, transaction: Transaction, header: EndTransactionRequest) -> None:
+        with suppress(ClientError):
+            self._instance.check()
+            undecided = replace(header, commit_or_rollback=0)
+            await self._calls.keep_open(transaction.queue, undecided, RENEW_MS)
+
+    # --- commits and rollbacks ----------------------------------------------------------------
 
     async def _end(
-        self, transaction: Transaction, header: EndTransactionRequest, timeout_ms: int
+        self,
+        transaction: Transaction,
+        header: EndTransactionRequest,
+        timeout_ms: int,
+        is_slow: bool,
     ) -> None:
         if transaction.is_rolled_back:
             header.commit_or_rollback = SysFlag.TRANSACTION_ROLLBACK
         once, key = self._instance.once, ("end", transaction.queue.broker_name)
+        must_repeat = is_slow and not transaction.is_rolled_back
         try:
-            self._instance.check()
-            await self._calls.end_transaction(transaction.queue, header, timeout_ms)
+            await self._send_end(transaction, header, timeout_ms, is_slow_commit=must_repeat)
         except ClientError as e:
-            name = self._instance.transport.name
-            if isinstance(e, BrokerRefused) and "has ended already" in e.remark:
-                log.info(
-                    "%s: transaction %s had ended before: by an attempt whose response was lost, or"
-                    " by a result of `check`",
-                    name,
-                    header.msg_id,
-                )
-                return
             once.warning(
                 "%s: the end of transaction %s is not confirmed; the broker asks for each open"
                 " transaction: %s",
-                name,
+                self._instance.transport.name,
                 header.msg_id,
                 e,
                 key=key,
             )
         else:
+            must_repeat = False
             once.forget(key)
+        finally:  # also after a cancellation
+            if must_repeat:
+                self._repeat_commit(transaction, header, timeout_ms)
+
+    def _repeat_commit(
+        self, transaction: Transaction, header: EndTransactionRequest, timeout_ms: int
+    ) -> None:
+        is_confirmed = False
+
+        async def repeat() -> None:
+            nonlocal is_confirmed
+            deadline_ms = mono_ms() + _MAX_RENEWED_MS
+            while not is_confirmed and mono_ms() < deadline_ms:
+                try:
+                    await self._send_end(transaction, header, timeout_ms, is_slow_commit=True)
+                    is_confirmed = True
+                except ClientError:
+                    await asyncio.sleep(RENEW_MS / 1000)
+
+        def give_up(_: object = None) -> None:
+            if not is_confirmed:
+                self._log_unknown(logging.WARNING, header, "has no confirmed commit")
+
+        if self._instance.transport.closed:
+            give_up()
+        else:
+            self._instance.spawn("transaction commit", repeat()).add_done_callback(give_up)
+
+    async def _send_end(
+        self,
+        transaction: Transaction,
+        header: EndTransactionRequest,
+        timeout_ms: int,
+        *,
+        is_slow_commit: bool,
+    ) -> None:
+        """Commit or roll back; if the transaction has ended before, log its outcome."""
+        self._instance.check()
+        try:
+            await self._calls.end_transaction(transaction.queue, header, timeout_ms)
+        except BrokerRefused as e:
+            if HAS_ENDED not in e.remark:
+                raise
+            names = self._instance.transport.name, header.msg_id
+            if header.agrees_with(e.remark):
+                log.info("%s: transaction %s had ended before, with the same outcome", *names)
+            elif WAS_ROLLED_BACK in e.remark:
+                log.warning(
+                    "%s: the commit of transaction %s cannot take effect: it was rolled back, and"
+                    " the broker cannot reopen it. Send the message again",
+                    *names,
+                )
+            elif WAS_COMMITTED in e.remark:
+                log.warning(
+                    "%s: the rollback of transaction %s cannot take effect: `check` has committed"
+                    " it. Return True only after the database's commit",
+                    *names,
+                )
+            else:
+                level = logging.WARNING if is_slow_commit else logging.INFO
+                self._log_unknown(level, header, "had ended before")
+
+    def _log_unknown(self, level: int, header: EndTransactionRequest, what: str) -> None:
+        log.log(
+            level,
+            "%s: transaction %s %s, and its outcome is unknown. `mqadmin queryMsgByUniqueKey` shows"
+            " whether topic %s has the message",
+            self._instance.transport.name,
+            header.msg_id,
+            what,
+            header.topic,
+        )
 
     # --- transaction checks -------------------------------------------------------------------
 
     def _asked(self, connection: Connection, command: RemotingCommand) -> None:
         """39: the broker asks for the outcome of a transaction."""
         header = CheckTransactionStateRequest.of(command)
+        if header.msg_id in self._renewals:
+            return  # its block still runs
         message = decode_record(command.body)
         # Producers of other groups may share the connection.
         if message.properties.get(PropertyName.PGROUP, self.group) == self.group:

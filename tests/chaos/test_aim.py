@@ -20,6 +20,8 @@ BUG = os.environ["BUG"]
 paid, shipped = (Path(os.environ["LEDGERMQ_CHAOS_FOLDER"], name) for name in ("paid", "shipped"))
 
 def is_paid(message):
+    if not (paid / message.body.decode()).exists():
+        (paid.parent / f"denied-{message.body.decode()}").touch()
     return BUG == "always-commits" or (paid / message.body.decode()).exists()
 
 def setup():
@@ -54,12 +56,17 @@ def load_and_worker():
     load()
     time.sleep(1)
 
+def answer():
+    with sync.TransactionProducer("till", check=is_paid):
+        idle()
+
 def idle():
     time.sleep(600)
 
 def check():
     sent, done = set(os.listdir(paid)), set(os.listdir(shipped))
     print(f"lost: {len(sent - done)}, unpaid: {len(done - sent)}")
+    print("overruled:", sum((paid.parent / f"denied-{name}").exists() for name in done))
     sys.exit(sent != done)
 
 globals()[sys.argv[1]]()
@@ -88,6 +95,12 @@ def test_a_check_that_rolls_back_is_tested(tmp_path: Path) -> None:
     found = run_till(tmp_path, "", "--only 'lose responses'")
     states = [each["state"] for each in found["situations"]]
     assert (states[1], states[4]) == ("not tested", "tested")
+
+
+def test_a_slow_commit_overrules_its_check(tmp_path: Path) -> None:
+    others = " --worker 'python till.py answer'" * 3
+    found = run_till(tmp_path, "", "--only 'slow commit'" + others)
+    assert int(found["commands"]["check"]["printed"][-1]["text"].removeprefix("overruled:")) > 0
 
 
 def test_the_kill_follows_an_early_ack(tmp_path: Path) -> None:

@@ -102,7 +102,9 @@ async function take(consumer, label, message) {
 /** Sends messages of one kind. */
 async function send(label, { topic, kind, bodies, groups = 3, pause = 0 }) {
   if (!producers.has(topic)) {
-    const checker = { check: async () => TransactionResolution.COMMIT };
+    const checker = {
+      check: async ({ tag }) => TransactionResolution[tag === 'slow' ? 'ROLLBACK' : 'COMMIT'],
+    };
     const started = new Producer({ ...CONFIGURATION, topics: [topic], checker });
     await started.startup();
     producers.set(topic, started);
@@ -122,6 +124,7 @@ async function send(label, { topic, kind, bodies, groups = 3, pause = 0 }) {
     if (['commit', 'rollback', 'open'].includes(kind)) {
       const transaction = producer.beginTransaction();
       await producer.send(message, transaction);
+      if (body === 'slow') await sleep(6000);
       if (kind !== 'open') await transaction[kind]();
       continue;
     }

@@ -65,7 +65,8 @@ class Commit(TransactionChecker):
     """Commits what the producer has left open."""
 
     def check(self, message: Message) -> Any:
-        return TransactionResolution.COMMIT
+        is_running = message.body == b"slow"
+        return TransactionResolution.ROLLBACK if is_running else TransactionResolution.COMMIT
 
 
 class Listener(MessageListener):
@@ -177,6 +178,7 @@ def send(
         if kind in ("commit", "rollback", "open"):
             transaction = producer.begin_transaction()
             producer.send(message, transaction)
+            time.sleep(6 if body == "slow" else 0)
             if kind != "open":
                 getattr(transaction, kind)()
             continue

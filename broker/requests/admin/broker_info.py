@@ -111,6 +111,8 @@ async def runtime_info(
     stored = _store_items(broker, await read_store_info(broker.config, broker.engine))
     table = _UNUSED_FIGURES | broker.stats.items() | stored | _broker_items(broker)
     table |= broker.services.status()
+    if broker.node.ready:
+        table |= await broker.delivery.transactions.late_commits.recent(wall_ms())
     if split := broker.split_keys.topics():
         table[SPLIT_KEYS] = " ".join(split)
     header = RuntimeInfoRequest.of(command)

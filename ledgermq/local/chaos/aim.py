@@ -23,7 +23,7 @@ from .acks import Ack, Acks
 from .children import Child
 from .field import Field
 from .record import DUPLICATES, IN_HAND, KILL_WORKER, LOSE_RESPONSES, REPEATED, Span
-from .traces import real_topic
+from .traces import FIRST_CHECK_MS, real_topic
 from .traffic import Traffic, Unanswered, ask, queue_end
 from .watch import Watch
 from .workers import Worker
@@ -44,6 +44,10 @@ _MAX_PEEKED_BYTES = 1 << 20
 _HALF = re.compile(HALF_TOPIC.encode() + rb"..[^\0]*?REAL_TOPIC\x01([^\x02]+)", re.DOTALL)
 # The Python client pauses after a pull that was held for less than 20 ms.
 _SHORT_POLLING = b"longPollingEnable=false\nshortPollingTimeMills=21\n"
+# Longer than a round of transaction checks, and shorter than a client's default send timeout.
+_HELD_S = 1.4
+# The leader asks a random producer, which may be the frozen sender.
+_EARLY_CHECKS = 4
 _BY_OTHERS = (
     "the acknowledgement may have come from another process than the killed worker. Consume only in"
     " a --worker, and keep the default client ids, which name the process"
@@ -103,7 +107,10 @@ class Aim:
             ack = None
             with suppress(*Unanswered):
                 leader = stack.enter_context(self.traffic.leader())
-                stack.enter_context(_short_polling(leader))
+                # A push consumer commits with its next pull, so end each pull within about 0.2 s.
+                stack.enter_context(
+                    _configured(leader, _SHORT_POLLING, b"longPollingEnable=true\n")
+                )
                 ack = self._step_to_ack(worker, leader)
             yield ack
 
@@ -154,6 +161,30 @@ class Aim:
                 time.sleep(_COMMIT_S)
         return False
 
+    def check_early(self, field: Field, leader: Node, followers: Sequence[Node]) -> bool:
+        """Hold the load inside some transactions while they are checked; False if it has none.
+
+        A pause of `transactionTimeOut` would fail the send, so the leader checks at once instead.
+        """
+        caught, held = self._caught.copy(), 0
+        with suppress(*Unanswered), self.traffic.leader() as server:
+            if self.program is None or not self._recent_half_topics():
+                return False
+            usual = b"transactionTimeOut=%d\n" % FIRST_CHECK_MS
+            try:
+                with _configured(server, b"transactionTimeOut=1\n", usual):
+                    while held < _EARLY_CHECKS and self.catch_half(field, leader, followers):
+                        with self._disturbing([self.program]):
+                            self.program.send_signal(signal.SIGSTOP)
+                            field.send_signal(followers, signal.SIGCONT)
+                            self.halt.wait(_HELD_S)
+                        held += 1
+                        self.halt.wait(_SETTLE_S)
+            finally:
+                field.send_signal(followers, signal.SIGCONT)
+                self._caught = caught  # these sends have not failed
+        return held > 0
+
     def _recent_half_topics(self) -> set[str]:
         with self.traffic.leader() as leader:
             end = queue_end(leader, HALF_TOPIC)
@@ -183,14 +214,13 @@ def _signal(commands: Iterable[Worker | Child], number: signal.Signals) -> None:
 
 
 @contextmanager
-def _short_polling(leader: Server) -> Iterator[None]:
-    """A push consumer commits with its next pull, so end each pull within about 0.2 s."""
+def _configured(leader: Server, during: bytes, afterwards: bytes) -> Iterator[None]:
     try:
-        ask(leader, RequestCode.UPDATE_BROKER_CONFIG, None, _SHORT_POLLING)
+        ask(leader, RequestCode.UPDATE_BROKER_CONFIG, None, during)
         yield
     finally:
         with suppress(*Unanswered):
-            ask(leader, RequestCode.UPDATE_BROKER_CONFIG, None, b"longPollingEnable=true\n")
+            ask(leader, RequestCode.UPDATE_BROKER_CONFIG, None, afterwards)
 
 
 def _log(node: Node, start: int | None, end: int | None) -> bytes:

@@ -1,4 +1,4 @@
-"""Faults that end a user's workers, or make sends fail. They are generators as in `faults`."""
+"""Faults that end a user's workers, or disturb its sends. They are generators as in `faults`."""
 
 import signal
 import time
@@ -19,6 +19,7 @@ from .record import (
     KILL_WORKER,
     LONG_OUTAGE,
     LOSE_RESPONSES,
+    SLOW_COMMIT,
     STOP_WORKER,
     Occurrence,
 )
@@ -50,6 +51,7 @@ def service_faults(aim: Aim, seed: int, names: Collection[str]) -> list[Kind]:
     first, second = (place for place, kind in enumerate(kinds) if kind.name in FAILING_SENDS)
     if kinds[first].name == LONG_OUTAGE:
         kinds[first], kinds[second] = kinds[second], kinds[first]
+    kinds.append(Kind(SLOW_COMMIT, contextmanager(partial(_slow_commit, aim)), 0, 0))
     return [kind for kind in kinds if kind.name in names]
 
 
@@ -75,6 +77,13 @@ def _end_worker(aim: Aim, _field: Field, rng: Random, *, gracefully: bool) -> It
             if sum(waiting.counts().values()) >= _ENOUGH_BACKLOG or aim.halt.wait(_BACKLOG_PAUSE_S):
                 break
         waiting.note()
+
+
+def _slow_commit(aim: Aim, field: Field, rng: Random) -> Iterator[Victims]:
+    """Let a transaction check arrive before the sender's database has committed."""
+    first = leader(field, rng)
+    followers = [node for node in field.brokers if node is not first]
+    yield (CLIENTS,) if aim.check_early(field, first, followers) else ()
 
 
 def _lose_responses(aim: Aim, field: Field, rng: Random) -> Iterator[Victims]:

@@ -18,9 +18,10 @@ FOR_PROGRAMS = (*DUPLICATES, REBALANCE, KILL_PROXY)
 # The faults of `faults_service`. In the catalogue they would change the faults of every seed.
 KILL_WORKER, STOP_WORKER = "kill a worker", "SIGTERM of a worker"
 LONG_OUTAGE, LOSE_RESPONSES = "long outage", "lose responses"
+SLOW_COMMIT = "slow commit"
 OF_WORKERS = (KILL_WORKER, STOP_WORKER)
 FAILING_SENDS = (LONG_OUTAGE, LOSE_RESPONSES)
-FOR_SERVICES = (*OF_WORKERS, *FAILING_SENDS)
+FOR_SERVICES = (*OF_WORKERS, *FAILING_SENDS, SLOW_COMMIT)
 # These find the common bugs of a service, so they come first.
 MAIN_FAULTS = (*DUPLICATES, KILL_WORKER, *FAILING_SENDS)
 # The situations that expose those bugs.

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from ledgermq import MessageExt
+from ledgermq.broker.delivery.half_messages import STATE_PROPERTY, State
 from ledgermq.remoting.message import PropertyName
 
 from .figures import MS
@@ -20,7 +21,7 @@ _ID = re.compile(
 )
 _COUNTS = 1 << 16
 # `transactionTimeOut`: the age at which an open transaction gets its first check.
-_FIRST_CHECK_MS = 6000
+FIRST_CHECK_MS = 6000
 # In the envelope of each Celery task.
 _CELERY_FIELD = b'"delivery_info":'
 
@@ -130,10 +131,11 @@ class Transactions:
         self.topics.add(real_topic(half))
 
     def add_marker(self, marker: MessageExt) -> None:
-        """Add an end marker; it does not say whether the transaction has committed."""
+        """Add an end marker. The sender's own rollback proves no check, however late it is."""
+        is_own = marker.properties.get(STATE_PROPERTY, "").startswith(f"{State.ROLLED_BACK} ")
         for offset in map(int, marker.body.split(b",")):
             half = self._open.pop(offset, None)
-            if half and marker.store_timestamp_ms - half.stored_ms >= _FIRST_CHECK_MS:
+            if half and not is_own and marker.store_timestamp_ms - half.stored_ms >= FIRST_CHECK_MS:
                 self._checked.append(half)
                 self._rolled_back.add(half.msg_id)
 

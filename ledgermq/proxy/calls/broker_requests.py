@@ -43,6 +43,7 @@ def check_transaction(
         header.tran_state_table_offset,
         header.commit_log_offset,
         message.msg_id,
+        from_check=True,
     ).text()
     orphan.message.CopyFrom(delivered(message))
     arrived = asyncio.Event()

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple, Self
 
+from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.proxy.context import Caller
@@ -31,12 +32,14 @@ class TransactionId(NamedTuple):
         queue_offset: its offset in the queue of half messages.
         physical_offset: its offset in the log.
         message_id: the id that the client gave it.
+        from_check: the client got this id with a check. Go's response to a check has no `source`.
     """
 
     broker_name: str
     queue_offset: int
     physical_offset: int
     message_id: str
+    from_check: bool = False
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -47,14 +50,16 @@ class TransactionId(NamedTuple):
         """
         try:
             name, queue_offset, physical_offset, message_id = text.split(" ")
-            return cls(name, int(queue_offset), int(physical_offset), message_id)
+            from_check = queue_offset.startswith("+")
+            return cls(name, int(queue_offset), int(physical_offset), message_id, from_check)
         except ValueError:
             reason = f"{text[:100]!r} is not the id of a transaction that was sent here"
             raise Rejection(Code.INVALID_TRANSACTION_ID, reason) from None
 
     def text(self) -> str:
         """Return the transaction id for the client."""
-        return " ".join(map(str, self))
+        offset = f"{'+' * self.from_check}{self.queue_offset}"  # an older mqproxy ignores the sign
+        return f"{self.broker_name} {offset} {self.physical_offset} {self.message_id}"
 
 
 def needs_to_write(request: _Request) -> Sequence[Need]:
@@ -78,13 +83,19 @@ async def end_transaction(
         commit_log_offset=transaction.physical_offset,
         commit_or_rollback=_OUTCOMES[request.resolution],
         msg_id=request.message_id,
-        from_transaction_check=request.source == _AFTER_CHECK,
+        from_transaction_check=transaction.from_check or request.source == _AFTER_CHECK,
         transaction_id=transaction.message_id,
         topic=topic,
     )
     calls = await _leader_calls(caller, request)
     queue = MessageQueue(topic, transaction.broker_name, 0)
-    await calls.ask("end transaction", queue, RequestCode.END_TRANSACTION, header, caller.left_ms)
+    try:
+        await calls.ask(
+            "end transaction", queue, RequestCode.END_TRANSACTION, header, caller.left_ms
+        )
+    except BrokerRefused as e:
+        if not header.agrees_with(e.remark):
+            raise
     return pb.EndTransactionResponse()
 
 

@@ -8,6 +8,10 @@ from pathlib import Path
 import pytest
 
 from ledgermq import MessageExt, Transaction, TransactionProducer, sync
+from ledgermq.broker.delivery.transaction_ends import EndRequest
+from ledgermq.client.errors import BrokerRefused
+from ledgermq.client.producer import transaction_producer
+from ledgermq.remoting.message.ids import parse_offset_msg_id
 from tests.support import until
 from tests.support.brokers import HOST, Brokers, pull_all
 
@@ -132,18 +136,77 @@ def test_a_blocking_producer_that_another_thread_closes_leaves_the_outcome_open(
     assert "a transaction stays open, the broker will ask" in caplog.text
 
 
-async def test_an_end_that_comes_too_late_is_no_warning(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    """As after a killed leader: the first try has ended the transaction, its answer was lost."""
-    caplog.set_level("INFO", "ledgermq")
-    async with Brokers(tmp_path, name_servers=1, **FAST) as group:
+@pytest.fixture
+async def till(tmp_path, monkeypatch):
+    """A broker that checks nothing by itself, and a producer whose blocks are slow after 50 ms."""
+    monkeypatch.setattr(transaction_producer, "RENEW_MS", 50)
+    async with Brokers(tmp_path, name_servers=1, transaction_timeout_ms=600_000) as group:
         await group.create_topic("T")
-        names, app = await group.name_server(), await group.leader()
-        async with (
-            TransactionProducer("PG", names, check=lambda _: True) as producer,
-            producer.begin("T", b"paid"),
-        ):
-            await until(lambda: app.reader.max_offset(*ENDS) == 1, what="the answer of `check`")
+        async with TransactionProducer("PG", await group.name_server(), check=bool) as producer:
+            yield await group.leader(), producer
+
+
+async def end_at(app, transaction, *, commit, from_check=True):
+    """End a transaction as another producer would."""
+    done = asyncio.get_running_loop().create_future()
+    place = transaction.queue_offset, parse_offset_msg_id(transaction.offset_msg_id).offset
+    app.delivery.transactions.end(
+        EndRequest("PG", *place, commit, bool, done.set_result, from_check)
+    )
+    assert await done is None
+
+
+@pytest.mark.parametrize(
+    ("earlier", "commits", "level", "text"),
+    [
+        (True, True, "INFO", "had ended before"),
+        (False, False, "INFO", "had ended before"),
+        (False, True, "WARNING", "the commit of transaction"),
+        (True, False, "WARNING", "the rollback of transaction"),
+    ],
+)
+async def test_a_late_end_warns_only_of_a_conflict(till, caplog, earlier, commits, level, text):
+    app, producer = till
+    caplog.set_level("INFO", "ledgermq")
+    async with producer.begin("T", b"paid") as transaction:
+        await end_at(app, transaction, commit=earlier, from_check=False)
+        if not commits:
+            transaction.rollback()
     said = [r for r in caplog.records if r.name.endswith("transaction_producer")]
-    assert [(r.levelname, "had ended before" in r.getMessage()) for r in said] == [("INFO", True)]
+    assert [(r.levelname, text in r.getMessage()) for r in said] == [(level, True)]
+
+
+async def test_a_block_renews_for_a_limited_time(till, monkeypatch, caplog):
+    app, producer = till
+    monkeypatch.setattr(transaction_producer, "_MAX_RENEWED_MS", 200)
+    async with producer.begin("T", b"paid"):
+        await until(lambda: any(t.is_renewed for t in app.delivery.transactions._open.unfinished()))
+        await until(lambda: "still runs after" in caplog.text)
+        assert not producer._renewals
+    assert app.reader.max_offset("T", 0) == 1
+
+
+@pytest.mark.parametrize("fault", ["raises", "unconfirmed", "cancelled", "closes"])
+async def test_a_slow_block_after_the_rollback_of_a_check(till, monkeypatch, caplog, fault):
+    """The block could not renew, and the database has committed."""
+    app, producer = till
+    is_slow, end = asyncio.Event(), producer._calls.end_transaction
+
+    async def fail_once(*_):
+        monkeypatch.setattr(producer._calls, "end_transaction", end)
+        raise asyncio.CancelledError if fault == "cancelled" else BrokerRefused("b:1", 14, "busy")
+
+    monkeypatch.setattr(producer._calls, "end_transaction", fail_once)
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr(producer, "_start_renewals", lambda *_: loop.call_later(0.01, is_slow.set))
+    with suppress(ConnectionResetError, asyncio.CancelledError):
+        async with producer.begin("T", b"paid") as transaction:
+            await end_at(app, transaction, commit=False)
+            await is_slow.wait()
+            await {"raises": raises, "closes": closes}.get(fault, returns)(transaction, producer)
+    if fault == "raises":
+        await until(app.delivery.transactions._open.unfinished, what="the reopened transaction")
+    elif fault == "closes":
+        assert f"{transaction.msg_id} has no confirmed commit, and its outcome is" in caplog.text
+    else:
+        await until(lambda: app.reader.max_offset("T", 0) == 1, what="the repeated commit")

@@ -161,7 +161,10 @@ async def test_an_open_transaction_is_asked_for(tmp_path):
             sent = await endpoint.send("T", b"a", kind=TRANSACTION)
             asked = await stream.command()
         orphan = asked.recover_orphaned_transaction_command
-        assert (orphan.transaction_id, orphan.message.body) == (sent.transaction_id, b"a")
+        assert (orphan.transaction_id, orphan.message.body) == (
+            sent.transaction_id.replace(" ", " +", 1),
+            b"a",
+        )
         ended = await endpoint.ask(
             "EndTransaction", topic={"name": "T"}, transaction_id=orphan.transaction_id,
             message_id=sent.message_id, resolution=1, source=2,

@@ -52,6 +52,10 @@ func ask(s *step) {
 type outcomes struct{ step *step }
 
 func (o outcomes) ExecuteLocalTransaction(m *primitive.Message) primitive.LocalTransactionState {
+	if string(m.Body) == "slow" {
+		time.Sleep(6 * time.Second)
+		return primitive.CommitMessageState
+	}
 	if strings.HasPrefix(string(m.Body), "later") {
 		return primitive.UnknowState
 	}
@@ -71,7 +75,7 @@ func outcome(body []byte) primitive.LocalTransactionState {
 }
 
 // transact sends a message for each outcome, and answers the broker for so many seconds. Options:
-// topic, group, seconds.
+// topic, group, seconds; slow: send only "slow", which commits after its check has rolled it back.
 func transact(s *step) {
 	p, err := rocketmq.NewTransactionProducer(
 		outcomes{s},
@@ -81,7 +85,11 @@ func transact(s *step) {
 	)
 	check(err)
 	check(p.Start())
-	for _, body := range []string{"commit", "rollback", "later-commit", "later-rollback"} {
+	bodies := []string{"commit", "rollback", "later-commit", "later-rollback"}
+	if s.options["slow"] != "" {
+		bodies = []string{"slow"}
+	}
+	for _, body := range bodies {
 		message := primitive.NewMessage(s.options["topic"], []byte(body))
 		result, err := p.SendMessageInTransaction(context.Background(), message)
 		check(err)

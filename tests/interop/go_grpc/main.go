@@ -152,9 +152,14 @@ func producerOf(s step) (rmq.Producer, error) {
 	if producer, ok := producers[s["topic"]]; ok {
 		return producer, nil
 	}
-	commit := func(*rmq.MessageView) rmq.TransactionResolution { return rmq.COMMIT }
+	resolve := func(m *rmq.MessageView) rmq.TransactionResolution {
+		if string(m.GetBody()) == "slow" {
+			return rmq.ROLLBACK
+		}
+		return rmq.COMMIT
+	}
 	producer, err := rmq.NewProducer(s.config(), rmq.WithTopics(s["topic"]),
-		rmq.WithTransactionChecker(&rmq.TransactionChecker{Check: commit}))
+		rmq.WithTransactionChecker(&rmq.TransactionChecker{Check: resolve}))
 	if err != nil {
 		return nil, err
 	}
@@ -199,6 +204,9 @@ func transact(s step, producer rmq.Producer, m *rmq.Message) error {
 	transaction := producer.BeginTransaction()
 	if _, err := producer.SendWithTransaction(ctx, m, transaction); err != nil || s["kind"] == "open" {
 		return err
+	}
+	if string(m.Body) == "slow" {
+		time.Sleep(6 * time.Second)
 	}
 	if s["kind"] == "commit" {
 		return transaction.Commit()

@@ -103,9 +103,10 @@ BEFORE_LIMITS = [
     Found(0x15F, "a node that was filled from a snapshot did not index the keys before it"),
     Found(0x378, "simulation: a late repair made a healed link slow again"),
 ]
-# Add a new seed here.
-FOUND = [
+BEFORE_SLOW_SENDERS = [
     *BEFORE_LIMITS,
     Found(0x188, "simulation: the operator chose a node by its log before a power loss"),
     Found(0x889, "simulation: files stopped expiring while copies still filled the disks"),
 ]
+# Add a new seed here.
+FOUND = [*BEFORE_SLOW_SENDERS]

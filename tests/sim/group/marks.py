@@ -33,6 +33,8 @@ class Mark(Enum):
     RECALL_CONFIRMED = "a confirmed recall"
     DEPOSED_LEADER_ASKED = "a request for a deposed leader"
     TRANSACTION_CHECKED = "a transaction check"
+    CHECK_OVERRULED = "a commit after the rollback of a check"
+    TRANSACTION_RENEWED = "a confirmed renewal of a transaction"
     LATE_UPLOAD = "an upload that arrives after its leader stepped down"
     ARCHIVE_GAP = "a gap in the archive"
     MESSAGES_EXPIRE = "first offsets raised by a retention time"

@@ -16,11 +16,17 @@ from ledgermq.remoting.headers.send import (
     SendMessageResponse,
 )
 from ledgermq.remoting.headers.transaction import (
+    HAS_ENDED,
+    RENEW_MS,
+    RENEWED_FOR_MS,
+    WAS_COMMITTED,
+    WAS_ROLLED_BACK,
     CheckTransactionStateRequest,
     EndTransactionRequest,
 )
 from ledgermq.remoting.message import (
     BatchItem,
+    PropertyName,
     SysFlag,
     decode_record,
     encode_batch,
@@ -28,6 +34,7 @@ from ledgermq.remoting.message import (
     parse_offset_msg_id,
 )
 from ledgermq.remoting.message.priority import PRIORITY
+from tests.sim.invariants import require
 from tests.sim.world import MS
 
 from .client import Client
@@ -46,6 +53,7 @@ _HEARTBEAT = HeartbeatData(client_id="sim", producer_data_set=[ProducerData(grou
 _TIMERS_MS = (300, 1000, 3000, 9000)
 # Also longer than that; the broker does not check such a transaction earlier.
 _LONG_TRANSACTION_S = 9
+_END_ATTEMPTS = 20
 
 
 class Producer:
@@ -60,6 +68,10 @@ class Producer:
         self._numbers = count()
         # The outcome of each transaction, by the body of its message.
         self._outcomes: dict[bytes, int] = {}
+        # The slow transactions, by body: whether a check has responded with a rollback.
+        self._dropped: dict[bytes, bool] = {}
+        # By node and transaction id: the node's `_recovery`, and the time of the last renewal.
+        self._renewed: dict[tuple[str, int], tuple[object, int]] = {}
 
     async def heartbeat(self) -> None:
         """Register at a node, which may then send transaction checks."""
@@ -130,6 +142,58 @@ class Producer:
             pos = parse_offset_msg_id(stored.msg_id).offset
             await self._end(stored.queue_offset, pos, outcome)
 
+    async def slow_transaction(self, to: Subscription) -> None:
+        """Work while checks roll the transaction back, maybe with renewals; then end it twice."""
+        sent, renews = self._message(to), self._rng.random() < 0.4
+        self._outcomes[sent.body], sent.cancelled = SysFlag.TRANSACTION_ROLLBACK, "not committed"
+        self._dropped[sent.body] = False
+        stored = await self._send([sent], {"TRAN_MSG": "true", "PGROUP": _GROUP})
+        if stored is None:
+            return
+        half = stored.queue_offset, parse_offset_msg_id(stored.msg_id).offset
+        for _ in range(self._rng.randint(1, 3)):
+            if renews:
+                await self._renew(*half)
+            await asyncio.sleep(RENEW_MS / 1000 * self._rng.uniform(0.5, 1.2))
+        if self._rng.random() < 0.3:
+            if await self._insist(*half, SysFlag.TRANSACTION_ROLLBACK) in ("", WAS_ROLLED_BACK):
+                await self._insist(*half, SysFlag.TRANSACTION_COMMIT)  # it stays cancelled
+            return
+        self._outcomes[sent.body], sent.cancelled = SysFlag.TRANSACTION_COMMIT, ""
+        for _ in range(2):
+            remark = await self._insist(*half, SysFlag.TRANSACTION_COMMIT)
+            if remark in ("", WAS_COMMITTED):
+                self._group.confirmations.ended(half[1], commits=True)
+                self._group.marks[Mark.CHECK_OVERRULED] += self._dropped[sent.body] and not remark
+                sent.owed = True
+            elif remark:
+                truth = self._group.truth
+                has_expired = truth.by_offset[half[1]].index < truth.metadata.log_begin
+                require(has_expired, "sender_overrules_checks", f"{sent}: {remark}")
+
+    async def _insist(self, offset: int, pos: int, outcome: int) -> str | None:
+        """Repeat an end; return "" after a success, or the remark about an earlier end."""
+        for _ in range(_END_ATTEMPTS):
+            reply = await self._ask(offset, pos, outcome)
+            if reply.code == ResponseCode.SUCCESS:
+                return ""
+            if HAS_ENDED in (reply.remark or ""):
+                return reply.remark
+        return None
+
+    async def _renew(self, offset: int, pos: int) -> None:
+        node = self._client.choose_node()
+        renewal = self._recovery(node), self._group.world.now_us
+        if (await self._ask(offset, pos, 0, node, lmq_running=True)).code == ResponseCode.SUCCESS:
+            self._renewed[node, offset] = renewal
+            self._group.marks[Mark.TRANSACTION_RENEWED] += 1
+
+    def _recovery(self, node: str) -> object:
+        """Return an object that is replaced whenever a node forgets its renewals."""
+        broker = next(m.broker for m in self._group.all if m.config.address == node)
+        service = broker and broker.delivery.transactions
+        return service._open.states if service and service.is_ready else object()
+
     async def _send_half(
         self, to: Subscription, outcome: int, *, is_long: bool
     ) -> SendMessageResponse | None:
@@ -143,25 +207,43 @@ class Producer:
         sent.owed = commits and stored is not None
         return stored
 
-    async def _on_check(self, _connection: Connection, command: RemotingCommand) -> None:
+    async def _on_check(self, connection: Connection, command: RemotingCommand) -> None:
         """Answer most transaction checks."""
         self._group.marks[Mark.TRANSACTION_CHECKED] += 1
         check = CheckTransactionStateRequest.of(command)
+        message = decode_record(command.body)
+        half = check.tran_state_table_offset, check.commit_log_offset
+        key = int(message.properties.get(PropertyName.TRAN_PREPARED_QUEUE_OFFSET, half[0]))
+        recovery, renewed_us = self._renewed.get((connection.remote, key), (None, 0))
+        # A check's rollback ends the renewal. Clocks drift, so only half of its time is certain.
+        if recovery and recovery is self._recovery(connection.remote):
+            waited_ms = (self._group.world.now_us - renewed_us) // MS
+            is_due = waited_ms > RENEWED_FOR_MS // 2 or self._dropped.get(message.body, False)
+            require(is_due, "renewals_postpone_checks", f"{key} is checked after {waited_ms} ms")
         if self._rng.random() < 0.7:
-            outcome = self._outcomes[decode_record(command.body).body]
-            await self._end(check.tran_state_table_offset, check.commit_log_offset, outcome)
+            outcome = self._outcomes[message.body]
+            if message.body not in self._dropped:
+                await self._end(*half, outcome, from_transaction_check=True)
+            else:
+                self._dropped[message.body] |= outcome == SysFlag.TRANSACTION_ROLLBACK
+                await self._ask(*half, outcome, from_transaction_check=True)
 
-    async def _end(self, offset: int, pos: int, outcome: int) -> None:
+    async def _end(self, offset: int, pos: int, outcome: int, **flags: bool) -> None:
+        if (await self._ask(offset, pos, outcome, **flags)).code == ResponseCode.SUCCESS:
+            self._group.confirmations.ended(pos, commits=outcome == SysFlag.TRANSACTION_COMMIT)
+
+    async def _ask(
+        self, offset: int, pos: int, outcome: int, node: str = "", **flags: bool
+    ) -> RemotingCommand:
         header = EndTransactionRequest(
             producer_group=_GROUP,
             tran_state_table_offset=offset,
             commit_log_offset=pos,
             commit_or_rollback=int(outcome),
             msg_id="",
+            **flags,
         )
-        reply = await self._client.call(RequestCode.END_TRANSACTION, header.to_ext())
-        if reply.code == ResponseCode.SUCCESS:
-            self._group.confirmations.ended(pos, commits=outcome == SysFlag.TRANSACTION_COMMIT)
+        return await self._client.call(RequestCode.END_TRANSACTION, header.to_ext(), node=node)
 
     def _message(self, to: Subscription, size: int = 0) -> Sent:
         body = b"c%d:" % next(self._numbers) + b"x" * (size or self._rng.randrange(300))

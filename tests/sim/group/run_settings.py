@@ -3,7 +3,14 @@
 from dataclasses import dataclass, replace
 from random import Random
 
-from .found import BEFORE_KEYS, BEFORE_LIMITS, BEFORE_MOVES, BEFORE_SWITCHES, EARLY
+from .found import (
+    BEFORE_KEYS,
+    BEFORE_LIMITS,
+    BEFORE_MOVES,
+    BEFORE_SLOW_SENDERS,
+    BEFORE_SWITCHES,
+    EARLY,
+)
 
 KIB = 1 << 10
 _EARLY = {found.seed: found for found in EARLY}
@@ -136,6 +143,12 @@ def has_pauses(seed: int) -> bool:
 def has_retries(seed: int) -> bool:
     """Return whether producers repeat their sends: in half of the runs with clients."""
     return has_clients(seed) and seed // 256 % 2 == 1 and seed not in _BEFORE_RETRIES
+
+
+def has_slow_senders(seed: int) -> bool:
+    """Return whether transactions outlast their first check: in half of the runs with clients."""
+    is_chosen = has_clients(seed) and seed // 16 % 2 == 1
+    return is_chosen and all(found.seed != seed for found in BEFORE_SLOW_SENDERS)
 
 
 def has_archive(seed: int) -> bool:

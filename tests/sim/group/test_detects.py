@@ -208,6 +208,14 @@ def commit_never(real: Callable[..., Any]) -> Callable[..., Any]:
     return lambda service, request: real(service, request._replace(commit=False))
 
 
+def ends_with(**fields: bool) -> Callable[..., Any]:
+    return lambda real: lambda service, request: real(service, request._replace(**fields))
+
+
+def overrule_any_rollback(real: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda service, end: real(service, end._replace(from_check=end.commit is False))
+
+
 LOSS = {"acknowledged_is_delivered", "pops_keep_order"}
 CONFIRMED = {"confirmed_is_committed"}
 CLIENT_CASES = [
@@ -251,6 +259,18 @@ CLIENT_CASES = [
     ),
     pytest.param(
         TransactionService, "end", commit_never, LOSS | CONFIRMED, id="a commit rolls back"
+    ),
+    pytest.param(
+        TransactionService, "end", ends_with(from_check=False), {"sender_overrules_checks"},
+        id="the rollback of a check is final",
+    ),
+    pytest.param(
+        TransactionService, "end", overrule_any_rollback, {"cancelled_stays_away"},
+        id="the rollback of the sender is not final",
+    ),
+    pytest.param(
+        TransactionService, "end", ends_with(renews=False), {"renewals_postpone_checks"},
+        id="renewals of transactions are ignored",
     ),
     pytest.param(
         DelayedMessages, "store_again", claim_success, LOSS,

@@ -22,7 +22,7 @@ from .outliver import Outliver
 from .producer import QUEUES, Producer
 from .puller import Puller
 from .retrier import Retrier
-from .run_settings import has_eager_consumers, has_keys, has_retries, has_switcher
+from .run_settings import has_eager_consumers, has_keys, has_retries, has_slow_senders, has_switcher
 from .subscriptions import BACKLOG, DELETED_TOPIC, EXPIRING, SUBSCRIPTIONS, TOO_LONG, Subscription
 from .switcher import Switcher
 from .work import TOPICS
@@ -166,7 +166,8 @@ class Traffic:
                 return reply.code == ResponseCode.SUCCESS
 
     async def _produce(self) -> None:
-        weights, names = zip(*_OPERATIONS, strict=True)
+        slow = [(3, "slow_transaction")] * has_slow_senders(self._group.seed)
+        weights, names = zip(*_OPERATIONS, *slow, strict=True)
         while self._is_producing:
             chance = self._rng.random()
             if chance < 0.03:

@@ -224,7 +224,7 @@ def test_a_fault_that_lacks_its_situation_comes_again_after_the_main_ones() -> N
 def test_responses_are_lost_before_an_outage_changes_the_leader() -> None:
     for seed in range(8):
         kinds = service_faults(Aim(None, None, []), seed, FOR_SERVICES)
-        assert [kind.name for kind in kinds] == ["lose responses", "long outage"]
+        assert [kind.name for kind in kinds] == ["lose responses", "long outage", "slow commit"]
 
 
 def test_a_command_line_without_a_service_keeps_the_faults_of_its_seed() -> None:

@@ -70,8 +70,10 @@ def half(offset: int, second: int, **properties: str) -> SimpleNamespace:
     )  # fmt: skip
 
 
-def marker(offset: int, second: int) -> SimpleNamespace:
-    return SimpleNamespace(body=b"%d" % offset, store_timestamp_ms=second * 1000)
+def marker(offset: int, second: int, **properties: str) -> SimpleNamespace:
+    return SimpleNamespace(
+        body=b"%d" % offset, store_timestamp_ms=second * 1000, properties=properties
+    )
 
 
 @pytest.mark.parametrize(
@@ -88,6 +90,13 @@ def test_only_a_late_rollback_proves_a_check(
         found.add_delivered(SimpleNamespace(msg_id="a"))
     assert [not each.doubt for each in found.occurrences()] == expected
     assert (found.open, found.topics) == (0, {"Orders"})
+
+
+def test_the_rollback_of_a_slow_sender_proves_no_check() -> None:
+    found = Transactions(0)
+    found.add_half(half(0, 0))
+    found.add_marker(marker(0, 9, __END="2 0"))
+    assert (found.open, list(found.occurrences())) == (0, [])
 
 
 def test_a_check_without_an_answer_ends_nothing() -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -32,7 +33,12 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> Callable[[bool], Bench]:
             stats=BrokerStats(lambda: 0, BOOT_MS),
             engine=None,
             services=Services(),
-            delivery=SimpleNamespace(undelivered="open transactions"),
+            delivery=SimpleNamespace(
+                undelivered="open transactions",
+                transactions=SimpleNamespace(
+                    late_commits=SimpleNamespace(recent=AsyncMock(return_value={}))
+                ),
+            ),
             split_keys=SimpleNamespace(topics=lambda: ["Orders", "Visits"]),
         )
         return bench

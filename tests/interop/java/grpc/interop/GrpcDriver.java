@@ -192,7 +192,8 @@ public final class GrpcDriver {
             producer = CLIENTS.newProducerBuilder()
                 .setClientConfiguration(configuration)
                 .setTopics(topic)
-                .setTransactionChecker(message -> TransactionResolution.COMMIT)
+                .setTransactionChecker(message -> message.getKeys().contains("slow")
+                    ? TransactionResolution.ROLLBACK : TransactionResolution.COMMIT)
                 .build();
             producers.put(topic, producer);
         }
@@ -229,9 +230,10 @@ public final class GrpcDriver {
     }
 
     private static void transact(Producer producer, Message message, String kind)
-        throws ClientException {
+        throws ClientException, InterruptedException {
         Transaction transaction = producer.beginTransaction();
         producer.send(message, transaction);
+        Thread.sleep(message.getKeys().contains("slow") ? 6000 : 0);
         if (kind.equals("commit")) {
             transaction.commit();
         } else if (kind.equals("rollback")) {

@@ -14,7 +14,7 @@ import org.apache.rocketmq.common.message.MessageExt;
  * {@code later-commit} or {@code later-rollback}.
  *
  * <p>Options: topic; group; count (of each); timeout (of a send), poll (name server) and
- * heartbeat in ms.
+ * heartbeat in ms; slow: send only {@code slow}, which commits after its check has rolled it back.
  */
 final class Transacted implements TransactionListener {
     private final Step step;
@@ -32,9 +32,11 @@ final class Transacted implements TransactionListener {
         producer.setInstanceName(step.instance());
         producer.setTransactionListener(new Transacted(step));
         producer.start();
+        String[] outcomes = step.number("slow", 0) == 1
+            ? new String[] {"slow"} : new String[] {"commit", "rollback", "later-commit", "later-rollback"};
         for (int i = 0; i < step.number("count", 1); i++) {
-            for (String outcome : new String[] {"commit", "rollback", "later-commit", "later-rollback"}) {
-                String body = outcome + "-" + i;
+            for (String outcome : outcomes) {
+                String body = outcome.equals("slow") ? outcome : outcome + "-" + i;
                 Message message = new Message(step.text("topic"), body.getBytes(StandardCharsets.UTF_8));
                 Report.event("sent", step.label,
                     "body", body,
@@ -48,6 +50,14 @@ final class Transacted implements TransactionListener {
     @Override
     public LocalTransactionState executeLocalTransaction(Message message, Object argument) {
         String body = new String(message.getBody(), StandardCharsets.UTF_8);
+        if (body.equals("slow")) {
+            try {
+                Thread.sleep(6000);
+            } catch (InterruptedException e) {
+                throw new IllegalStateException(e);
+            }
+            return LocalTransactionState.COMMIT_MESSAGE;
+        }
         return body.startsWith("later") ? LocalTransactionState.UNKNOW : outcome(body);
     }
 

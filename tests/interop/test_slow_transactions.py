@@ -1,0 +1,88 @@
+"""Each official client commits a transaction that its own check has rolled back meanwhile."""
+
+from functools import partial
+
+import pytest
+
+from ledgermq.remoting.bodies.route import KVTable
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.headers.transaction import HAS_ENDED, WAS_COMMITTED
+from ledgermq.remoting.message.ids import parse_offset_msg_id
+from tests.integration.broker.delivery.test_slow_transactions import STEPS
+from tests.interop.group_address.conftest import available
+from tests.interop.grpc_clients import LANGUAGES
+from tests.interop.java_client import JavaClient
+from tests.interop.old_clients import GO_VERSIONS, GoClient
+from tests.interop.test_proxy import clients, cluster, create, stored  # noqa: F401
+from tests.interop.test_upgrade import launcher, lead  # noqa: F401
+from tests.support import wait_until
+from tests.support.cluster import Cluster, PythonLauncher, ask
+from tests.support.requests import send_request
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.interop
+
+
+def check_overruled(cluster, topic):
+    def status():
+        reply = ask(cluster.leader().address, request(RequestCode.GET_BROKER_RUNTIME_INFO))
+        return KVTable.decode(reply.body).table
+
+    wait_until(lambda: f"(topic {topic}," in status().get("overruledCommits", ""), 40, "the commit")
+    assert [message.body for message in stored(cluster, topic, 3)] == [b"slow"]
+    assert "refusedCommits" not in status()
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_grpc(cluster, clients, language):
+    create(cluster, topic := f"slow_{language}", "TRANSACTION")
+    clients(language).run(f"send,topic={topic},kind=commit,bodies=slow")
+    check_overruled(cluster, topic)
+
+
+@pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
+def test_classic_java(jdk, cluster, tmp_path, version):
+    create(cluster, topic := "java_" + version.replace(".", "_"), "TRANSACTION")
+    with available(
+        partial(JavaClient, version), cluster.name_server, tmp_path
+    ).session() as session:
+        session.begin(f"transact,topic={topic},group=PG_{topic},slow=1,timeout=20000")
+        check_overruled(cluster, topic)
+        session.end("transact")
+
+
+@pytest.mark.parametrize("version", GO_VERSIONS)
+def test_classic_go(cluster, tmp_path, version):
+    create(cluster, topic := "go_" + version.replace(".", "_"), "TRANSACTION")
+    client = available(partial(GoClient, version), cluster.name_server, tmp_path)
+    client.run(f"transact,topic={topic},group=PG_{topic},slow=1,seconds=1")
+    check_overruled(cluster, topic)
+
+
+@pytest.mark.parametrize("launcher", ["e1c334c2"], ids=["0.6.0"], indirect=True)
+def test_an_older_release_follows_leads_and_opens_the_store(tmp_path, launcher):
+    def take(node, step):
+        reply = ask(node.address, request(RequestCode.END_TRANSACTION, half | STEPS[step]))
+        return reply.remark if reply.code else ""
+
+    def run(node, release):
+        group.launcher = release
+        group.restart(node)
+        group.wait_ready(60)
+        lead(group, node)
+
+    with Cluster(tmp_path, launcher=launcher) as group:
+        create(group, "T", "TRANSACTION")
+        first, second, _ = group.nodes
+        run(first, PythonLauncher())
+        properties = "TRAN_MSG\x01true\x02PGROUP\x01PG\x02"
+        sent = ask(first.address, send_request("T", b"slow", properties=properties, sys_flag=4))
+        half = {"producerGroup": "PG", "tranStateTableOffset": "0", "msgId": ""}
+        half["commitLogOffset"] = str(parse_offset_msg_id(sent.ext["msgId"]).offset)
+        assert [take(first, step) for step in ("False", "commit")] == ["", ""]
+        run(first, launcher)
+        assert take(first, "commit") == HAS_ENDED
+        run(second, PythonLauncher())
+        assert take(second, "commit") == WAS_COMMITTED
+        check_overruled(group, "T")
