@@ -24,6 +24,12 @@ from ledgermq.remoting.message import MessageExt
 __all__ = ["OpenTelemetry"]
 
 _NAME = "ledgermq"
+# The SDK's default bounds suit milliseconds. These are the conventions' bounds, with further ones
+# for quick sends and long tasks.
+_BOUNDS_S = (
+    *(0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75),
+    *(1, 2.5, 5, 7.5, 10, 25, 50, 100, 250, 1000),
+)
 
 
 class OpenTelemetry(Hooks):
@@ -40,8 +46,8 @@ class OpenTelemetry(Hooks):
     ) -> None:
         self._tracer = trace.get_tracer(_NAME, __version__, tracer_provider)
         meter = metrics.get_meter(_NAME, __version__, meter_provider)
-        self._send_s = meter.create_histogram("messaging.client.operation.duration", "s")
-        self._process_s = meter.create_histogram("messaging.process.duration", "s")
+        self._send_s = _durations(meter, "messaging.client.operation.duration")
+        self._process_s = _durations(meter, "messaging.process.duration")
         self._sent = meter.create_counter("messaging.client.sent.messages", "{message}")
         self._consumed = meter.create_counter("messaging.client.consumed.messages", "{message}")
 
@@ -74,6 +80,13 @@ class OpenTelemetry(Hooks):
             _measured(self._process_s, self._consumed, attributes, 1),
         ):
             yield
+
+
+def _durations(meter: metrics.Meter, name: str) -> metrics.Histogram:
+    try:
+        return meter.create_histogram(name, "s", explicit_bucket_boundaries_advisory=_BOUNDS_S)
+    except TypeError:  # before OpenTelemetry 1.30, only a view of the application can set bounds
+        return meter.create_histogram(name, "s")
 
 
 def _attributes(operation: str, topic: str) -> dict[str, str | int]:

@@ -277,6 +277,8 @@ async def test_opentelemetry_continues_a_trace(cluster):
     assert {s.context.trace_id for s in (failed, handled)} == {sent.context.trace_id}
     assert failed.parent.span_id == sent.context.span_id
     metrics = reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+    durations = [m.data.data_points[0] for m in metrics if "duration" in m.name]
+    assert [{0.01, 1} < set(point.explicit_bounds) for point in durations] == [True, True]
     counts = {
         m.name: [p.value for p in m.data.data_points] for m in metrics if "messages" in m.name
     }
