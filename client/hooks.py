@@ -11,7 +11,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
-from .decisions import Reject, Retry
+from .decisions import Decision, forget_names
 from .errors import WrongType
 
 log = get_logger(__name__)
@@ -85,7 +85,7 @@ def observed(hooks: Sequence[Hooks], method: str, *args: Any) -> AbstractContext
     """Return a context that enters `method` of all hooks, in order.
 
     An error of a hook before the work prevents it. After it the work decides about the outcome, and
-    an error of a hook is logged. `Retry` and `Reject` always count. A hook may catch an error of a
+    an error of a hook is logged. A `Decision` always counts. A hook may catch an error of a
     handler, but none of a send, which would have no result.
     """
     return _Observed(hooks, method, args) if hooks else _UNOBSERVED
@@ -126,7 +126,8 @@ class _Observed:
             try:
                 context = getattr(hook, self._method)(*self._args)
                 context.__enter__()
-            except Exception:
+            except Exception as e:
+                forget_names(e)
                 self.__exit__(*sys.exc_info())
                 raise
             self._entered.append((hook, context))
@@ -144,7 +145,9 @@ class _Observed:
                 is_caught = context.__exit__(kind, outcome, traceback)
                 if is_caught and self._method == "handling" and isinstance(outcome, Exception):
                     outcome = None
-            except (Retry, Reject) as decision:
+            except Decision as decision:
+                if decision is not error:
+                    forget_names(decision)
                 outcome = decision
             except Exception as e:  # noqa: BLE001 (the application's code)
                 if e is not outcome:

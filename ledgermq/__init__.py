@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from ledgermq.client.consumer.push_consumer import Consumer
     from ledgermq.client.consumer.reader import Reader
     from ledgermq.client.consumer.simple_consumer import SimpleConsumer
-    from ledgermq.client.decisions import Reject, Retry
+    from ledgermq.client.decisions import Pause, Reject, Retry
     from ledgermq.client.errors import (
         AdminError,
         BackgroundFailure,
@@ -87,6 +87,7 @@ __all__ = [
     "NameServerUnreachable",
     "NoLeader",
     "NoReply",
+    "Pause",
     "Producer",
     "ProducerStats",
     "PullConsumer",
@@ -128,6 +129,7 @@ _MODULES = {
     "Message": "remoting.message",
     "MessageExt": "remoting.message",
     "MessageQueue": "client.result",
+    "Pause": "client.decisions",
     "Producer": "client.producer.producer",
     "ProducerStats": "client.stats",
     "PullConsumer": "client.consumer.pull_consumer",

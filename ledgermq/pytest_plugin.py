@@ -1,4 +1,4 @@
-"""The pytest fixtures `ledgermq_cluster` and `ledgermq_grpc_cluster`.
+"""The pytest fixtures `ledgermq_cluster`, `ledgermq_grpc_cluster` and `ledgermq_session_cluster`.
 
 pytest loads this module in every run where ledgermq is installed, so it imports nothing more.
 """
@@ -32,6 +32,20 @@ def ledgermq_grpc_cluster(
 ) -> "Iterator[Cluster | SyncCluster]":
     """Like `ledgermq_cluster`, with mqproxy for gRPC clients; ROCKETMQ_ENDPOINT has its address."""
     yield from _running(request, monkeypatch, grpc=True)
+
+
+@pytest.fixture(scope="session")
+def ledgermq_session_cluster() -> "Iterator[SyncCluster]":
+    """Three real brokers for the whole test run, for programs that keep their clients.
+
+    NAMESRV_ADDR has their address. Messages and offsets stay from one test to the next.
+    """
+    from ledgermq.testing import cluster  # noqa: PLC0415  # see above
+
+    _warn_of_running_clients()
+    with cluster() as running, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("NAMESRV_ADDR", running.nameserver)
+        yield running
 
 
 def _running(

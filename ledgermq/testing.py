@@ -21,12 +21,17 @@ They end with the block, and also when the test run is interrupted or killed.
 import asyncio
 import time
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar, overload
 
+from ledgermq import Admin, Consumer, ConsumerStats, SimpleConsumer, sync
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.client.arguments import to_seconds
 from ledgermq.client.routing.nameservers import TEST_CLUSTERS
 from ledgermq.errors import InvalidArgument, WrongType
 from ledgermq.local import Cluster as Processes
@@ -37,7 +42,7 @@ from ledgermq.local.chaos.traffic import Traffic, Unanswered, is_own_topic
 from ledgermq.local.keeper import temporary_cluster
 from ledgermq.local.layout import PROXY, find_node
 
-__all__ = ["Cluster", "SyncCluster", "TrialError", "cluster"]
+__all__ = ["Cluster", "SyncCluster", "TrialError", "cluster", "drain"]
 
 _Result = TypeVar("_Result")
 _VICTIM_S = 10.0
@@ -284,3 +289,89 @@ class cluster:
     async def __aexit__(self, *_: object) -> None:
         # Without `await`, so that no cancellation can come in between; it takes some 50 ms.
         self.__exit__()
+
+
+@overload
+def drain(
+    consumer: sync.Consumer | sync.SimpleConsumer,
+    handler: Callable[[Any], object],
+    *,
+    timeout: float | timedelta = 30,
+) -> ConsumerStats: ...
+@overload
+def drain(
+    consumer: Consumer | SimpleConsumer,
+    handler: Callable[[Any], object],
+    *,
+    timeout: float | timedelta = 30,
+) -> Coroutine[Any, Any, ConsumerStats]: ...
+def drain(
+    consumer: sync.Consumer | sync.SimpleConsumer | Consumer | SimpleConsumer,
+    handler: Callable[[Any], object],
+    *,
+    timeout: float | timedelta = 30,
+) -> ConsumerStats | Coroutine[Any, Any, ConsumerStats]:
+    """Run a handler until its consumer group has no lag; close the consumer, and return its stats.
+
+    Example:
+        stats = drain(sync.SimpleConsumer("stock", "Orders", start="earliest"), handle)
+        assert (stats.acknowledged, stats.dead_lettered) == (1, 0)
+
+    Await the call if the consumer is one of asyncio. Retries count as lag. Dead letters, delayed
+    messages that are not due, and open transactions do not.
+
+    Raises:
+        TrialError: the consumer group still has a lag after `timeout`.
+    """
+    timeout_s = to_seconds("timeout", timeout)
+    if isinstance(consumer, Consumer | SimpleConsumer):
+        return _drain(consumer, handler, timeout_s)
+    with ThreadPoolExecutor(1) as threads, consumer:
+        run = threads.submit(consumer.run, handler)
+        consumer._call(partial(_wait_for_no_lag, consumer._client, run.done, timeout_s))
+    run.result()
+    return consumer.stats
+
+
+async def _drain(
+    consumer: Consumer | SimpleConsumer, handler: Callable[[Any], object], timeout_s: float
+) -> ConsumerStats:
+    await consumer.start()
+    run = asyncio.create_task(consumer.run(handler))
+    try:
+        await _wait_for_no_lag(consumer, run.done, timeout_s)
+    finally:
+        await consumer.close()
+        await run
+    return consumer.stats
+
+
+async def _wait_for_no_lag(
+    consumer: Consumer | SimpleConsumer, has_ended: Callable[[], bool], timeout_s: float
+) -> None:
+    """Wait for two equal readings without a lag: a retry can change its queue during one."""
+    end_s, last = time.monotonic() + timeout_s, None
+    async with Admin(consumer._runner.work.inbox.instance.name_servers.text) as admin:
+        while not has_ended():
+            try:
+                lag = await _lag_of(consumer, admin)
+                state = f"has {lag} unfinished messages"
+            except LedgerMQError as e:  # as during a failover
+                lag, state = None, f"has an unknown lag ({e})"
+            stats = consumer.stats
+            is_idle = lag == 0 and consumer._runner.runs and not stats.in_progress
+            if is_idle and stats == last:
+                return
+            if time.monotonic() > end_s:
+                raise TrialError(
+                    f"After {timeout_s:g} s, the consumer group {consumer.group} {state}: {stats}."
+                    " Look for the handler's errors in the log, or raise timeout=."
+                )
+            last = stats if is_idle else None
+            await asyncio.sleep(_PAUSE_S)
+
+
+async def _lag_of(consumer: Consumer | SimpleConsumer, admin: Admin) -> int:
+    if isinstance(consumer, Consumer):  # it would commit only every 5 s
+        await consumer._member.commit_all(consumer._timeout_ms)
+    return sum(queue.lag for queue in await admin.lag(consumer.group))

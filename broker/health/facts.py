@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
+from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, Holdup
 from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 
 # All times are multiples of the round, the interval between two surveys. A queue is stalled after
@@ -132,6 +132,11 @@ class MemberFacts(Struct, gc=False):
     info: ConsumerRunningInfo | None = None
     is_silent: bool = False
     may_report_later: bool = False
+
+    def holdup(self, kind: str) -> Holdup | None:
+        """Return the holdup of this kind, if it has reported one."""
+        holdups = self.info.holdups if self.info else None
+        return next((holdup for holdup in holdups or () if holdup.kind == kind), None)
 
     @property
     def is_own(self) -> bool:

@@ -13,6 +13,7 @@ from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.shares import Report, different_subscriptions, wrong_shares
 
 from .facts import CONFIRM, STALL, STUCK, GroupFacts, Now
+from .holdups import lasting
 from .progress import Progress
 from .stalls import Stall, StalledGroup
 
@@ -76,6 +77,7 @@ OF_ANY_STALL: Final[StallRules] = (
     Rule(lambda s: not s.group.facts.members and s.group.facts.rejection, 0, _FINE),
     Rule(lambda s: not s.group.facts.members, _AFTER_STALL, Kind.NO_MEMBERS),
     Rule(lambda s: s.obstacle.denial, CONFIRM, Kind.MISSING_RIGHTS),
+    Rule(lambda s: s.is_paused and not s.runs_long, 0, _FINE),  # a pause has its own rule
     Rule(lambda s: s.obstacle.filter_wait and not s.runs_long, CONFIRM, Kind.FILTER_WAIT),
     Rule(lambda s: s.obstacle.cut and s.group.moves, 0, _FINE),
     Rule(lambda s: s.obstacle.cut, CONFIRM, Kind.CUT),
@@ -131,6 +133,8 @@ OF_PULLS: Final[StallRules] = (
 
 OF_MEMBERS: Final[Sequence[Rule[StalledGroup, Iterable[Cause]]]] = (
     Rule(lambda g: _rejections(g.facts, g.now), 0, Kind.MISSING_RIGHTS),
+    Rule(lambda g: lasting(g, Kind.PAUSED_HANDLER), CONFIRM, Kind.PAUSED_HANDLER),
+    Rule(lambda g: lasting(g, Kind.REQUEUED_TASK), CONFIRM, Kind.REQUEUED_TASK),
     Rule(lambda g: _differences(g.facts), 0, Kind.DIFFERENT_SUBSCRIPTIONS),
     Rule(lambda g: _shares(g.facts, Kind.UNREAD_QUEUE), _SETTLE, Kind.UNREAD_QUEUE),
     Rule(lambda g: _shares(g.facts, Kind.SHARED_QUEUE), STUCK, Kind.SHARED_QUEUE),

@@ -45,6 +45,7 @@ class StalledGroup:
         has_backlog: it makes progress in a queue in which old messages wait.
         only_receives: it keeps popping, and has finished none of many messages.
         busy: the members that read such a queue, or whose handlers all run within their timeout.
+        paused: those whose handler has raised `Pause`.
         silent: the members that have not responded.
         unknown: those without a report.
     """
@@ -61,6 +62,7 @@ class StalledGroup:
             and sum(q.in_flight for q in facts.queues) >= _MANY_MESSAGES
         )
         self.busy: set[str] = set()
+        self.paused = {m.client_id for m in facts.members if m.holdup(Kind.PAUSED_HANDLER)}
         self.silent = [member.client_id for member in facts.members if member.is_silent]
         self.unknown = [member.client_id for member in facts.members if member.info is None]
         self.readers: dict[MessageQueue, list[Reader]] = defaultdict(list)
@@ -142,6 +144,12 @@ class Stall:
         """Whether a handler has had the message for about as long as the queue is stalled."""
         long_ms = (STALL - 1) * self.group.now.round_ms
         return self.handler is not None and self.handler.running_ms >= long_ms
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether each member that could take the message has raised `Pause`."""
+        takers = [self.reader.member] if self.reader else self.group.facts.members
+        return all(member.client_id in self.group.paused for member in takers)
 
     @property
     def is_within_timeout(self) -> bool:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from ledgermq.remoting.bodies.health import Cause, GroupReport
+from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind
 
 from .backlog import Reading
 from .facts import CONFIRM, Now, QueueFacts
@@ -15,6 +15,8 @@ from .rules import IN_TIME, Suspicion
 
 # Confirmed causes are checked again after this many rounds, unless members or queues change.
 _RECHECK: Final = 12
+# These can end without such a change.
+_HOLDUPS: Final = frozenset({Kind.PAUSED_HANDLER, Kind.REQUEUED_TASK})
 
 
 @dataclass(slots=True)
@@ -72,6 +74,8 @@ class Track:
     # A hash of the members and the stalled queues, when the last inspection was requested.
     _situation: int = 0
     _inspected_ms: int = 0
+    # `Totals.retries` at that time.
+    _copies: int = 0
 
     @property
     def is_quiet(self) -> bool:
@@ -105,13 +109,17 @@ class Track:
         situation = hash((shape, is_rejected, *stalled)) if is_of_interest else 0
         found = self.inspected
         is_open = len(found) > len(found.confirmed)
-        is_troubled = bool(stalled or found or is_rejected or self.lacks_reports)
-        rounds = _RECHECK if found.confirmed and not self.lacks_reports else CONFIRM
+        # A message that members keep returning stalls no queue: each time it is a new copy.
+        copies = self.outcomes.totals.retries if self.outcomes.totals else 0
+        has_copies = copies != self._copies and any(one.is_popped for one in self.readings)
+        is_troubled = bool(stalled or found or is_rejected or self.lacks_reports or has_copies)
+        may_change = self.lacks_reports or any(s.cause.kind in _HOLDUPS for s in found.confirmed)
+        rounds = _RECHECK if found.confirmed and not may_change else CONFIRM
         is_due = is_troubled and now.has_passed(rounds, self._inspected_ms)
         if situation == self._situation and not (is_open or is_due):
             return False
-        self._situation, self._inspected_ms = situation, now.ms
-        return bool(situation or found)
+        self._situation, self._inspected_ms, self._copies = situation, now.ms, copies
+        return bool(situation or found or has_copies)
 
     def _current(self) -> Iterator[Cause]:
         """Yield what the inspections have confirmed, except about queues that have moved since."""

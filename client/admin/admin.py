@@ -59,6 +59,7 @@ from .health import group_health, health_of_all
 from .layouts import first_layout
 from .messages import by_offset_id
 from .reordering import would_reorder
+from .replay import replay
 from .session import Session, TopicMissingError
 from .session_reads import newest
 from .stuck_keys import StuckKey, stuck_keys
@@ -631,6 +632,19 @@ class Admin:
                     e.next_step,
                 ) from e
         return ids
+
+    async def replay_dead_letters(self, group: str) -> int:
+        """Redeliver all dead letters of a consumer group, oldest first; return their number.
+
+        The brokers store the position, so the next call continues where this one has stopped.
+        A letter that fails again is left for that call. An interruption can repeat one letter, and
+        simultaneous calls can repeat all. `dead_letters` and `redeliver` ignore the position.
+
+        Raises:
+            AdminError: a copy was not confirmed; the error says which, and later ones are not sent.
+        """
+        check_group(group)
+        return await replay(self._session, group)
 
     # --- internal -----------------------------------------------------------------------------
 

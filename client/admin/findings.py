@@ -58,11 +58,24 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Raise the number of its read queues (-r) to that of its write queues: mqadmin help"
         " updateTopic",
     ),
+    Kind.PAUSED_HANDLER: (
+        "has a worker whose pause does not end",
+        "Its handler keeps raising Pause, so the worker only tries one message after each delay",
+        "Repair the service that the handler needs; the consumer's log has the error. If only"
+        " this message is affected, raise Retry or Reject for it",
+    ),
+    Kind.REQUEUED_TASK: (
+        "has a task that keeps returning to {topic}",
+        "The task raises Reject(requeue=True), or kills its process with"
+        " task_reject_on_worker_lost. A requeue never makes a dead letter",
+        "Find the task in the worker's log, and fix the cause, such as a lack of memory. To drop"
+        " it: celery control revoke TASK_ID",
+    ),
     Kind.FAILING_HANDLER: (
         "fails for most messages",
         "Its handlers fail, reject the messages, or do not acknowledge them in time",
-        "Find the error in the consumer's log. After the fix, resend the dead letters on the"
-        " dashboard's page Dead letters",
+        "Find the error in the consumer's log. After the fix, replay the dead letters: mqadmin"
+        " replayDeadLetters -g {group}",
     ),
     Kind.VANISHED_LOCK: (
         "is stuck on {topic}: a vanished member has locked queues",
@@ -187,7 +200,7 @@ _OF_BATCHES: Final[dict[str, tuple[str, str, str]]] = {
         "is stuck on {topic}: its batch handler keeps failing",
         "While no call succeeds, the worker backs off and keeps its batches",
         "Find the error in the consumer's log, such as a database that is down. For invalid"
-        " messages, raise Reject",
+        " messages, raise Reject; during an outage, Pause",
     ),
 }
 _SKIP_KEY: Final = (

@@ -22,9 +22,9 @@ class BatchHandler(Generic[M]):
         sync.Consumer("stock", "Orders").serve(BatchHandler(insert_all, max_size=500, max_wait=0.1))
 
     If the function returns, all its messages are acknowledged. If it fails, it gets them again in
-    smaller batches, and only a message that fails alone uses up a retry. While every call fails,
-    the worker tries single messages, up to 5 s apart. With `ordered`, a batch
-    has each key's messages in order, and a key is in one batch at a time. The consumer's
+    smaller batches, and only a message that fails alone uses up a retry. `Retry` and `Reject` can
+    name the failed messages instead, and `Pause` waits for the end of an outage. With `ordered`, a
+    batch has each key's messages in order, and a key is in one batch at a time. The consumer's
     `concurrency` and `handler_timeout` apply to batches.
 
     Args:

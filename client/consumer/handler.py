@@ -3,7 +3,7 @@
 import inspect
 import math
 import warnings
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from functools import lru_cache, partial
 from types import CodeType, FunctionType, MethodType
@@ -11,7 +11,7 @@ from typing import Any, SupportsFloat
 
 from ledgermq.base.logger import get_logger
 from ledgermq.client.arguments import Seconds, to_seconds
-from ledgermq.client.decisions import Reject, Retry
+from ledgermq.client.decisions import Decision, combined, forget_names
 from ledgermq.client.errors import InvalidArgument, WrongType
 from ledgermq.remoting.message import MessageExt
 
@@ -99,19 +99,14 @@ def check_outcome(handler: object, outcome: object, subject: Subject | None = No
     """Raise if what a handler has returned must not acknowledge its message.
 
     Raises:
-        Retry, Reject: the handler has returned it or its class, or for a batch a list with one.
+        Decision: the handler has returned it or its class, or for a batch a list with some.
         WrongType: its own body has not run, because a decorator or a class hides its `yield`.
     """
     if isinstance(subject, list) and isinstance(outcome, list | tuple):
-        if unstarted := [each for each in outcome if _is_unstarted(each)]:
-            for coroutine in unstarted:
-                coroutine.close()
-            raise WrongType("a list of coroutines that have not run", "Await them in the handler")
-        for each in filter(None, outcome):
-            check_outcome(handler, each)
-    if isinstance(outcome, Retry | Reject):
+        _check_list(handler, outcome)
+    if isinstance(outcome, Decision):
         raise outcome
-    if isinstance(outcome, type) and issubclass(outcome, Retry | Reject):
+    if isinstance(outcome, type) and issubclass(outcome, Decision):
         raise outcome()
     pending = _pending_code(outcome)
     if pending is not None and pending is _code_of(handler):
@@ -120,6 +115,25 @@ def check_outcome(handler: object, outcome: object, subject: Subject | None = No
     if outcome is False or is_doubtful or pending is not None:
         name = getattr(handler, "__qualname__", type(handler).__qualname__)
         _warn_of(name, "False" if outcome is False else f"a {type(outcome).__name__}")
+
+
+def _check_list(handler: object, outcome: Sequence[Any]) -> None:
+    if unstarted := [each for each in outcome if _is_unstarted(each)]:
+        for coroutine in unstarted:
+            coroutine.close()
+        raise WrongType("a list of coroutines that have not run", "Await them in the handler")
+    decisions = []
+    for each in filter(None, outcome):
+        try:
+            check_outcome(handler, each)
+        except Decision as decision:
+            decisions.append(decision)
+    if decisions:
+        result = combined(decisions)
+        # As from `gather(…, return_exceptions=True)`: a message without a name has failed too.
+        if any(isinstance(e, BaseException) and not isinstance(e, Decision) for e in outcome):
+            forget_names(result)
+        raise result
 
 
 def _is_unstarted(outcome: Any) -> bool:

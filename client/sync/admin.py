@@ -43,3 +43,4 @@ class Admin(BlockingClient[admin.Admin]):
     message = blocking(admin.Admin.message)
     dead_letters = blocking(admin.Admin.dead_letters)
     redeliver = blocking(admin.Admin.redeliver)
+    replay_dead_letters = blocking(admin.Admin.replay_dead_letters)

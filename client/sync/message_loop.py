@@ -165,6 +165,10 @@ class MessageLoop:
             handoff.thread().call(handoff.work.resume)
             self._is_first = False
         while not (ready.is_stopped or self.is_cancelled):
+            if ready.is_held:
+                if ready.messages and not ready.is_blocked:
+                    handoff.thread().call(self._take_probe)
+                return self.received
             try:
                 # Unlike after a call of `popleft`, no signal handler runs before the assignment.
                 for self.received in self._pops:  # noqa: B020
@@ -179,6 +183,11 @@ class MessageLoop:
                 return received
             self._skip(received)
         raise StopIteration
+
+    async def _take_probe(self) -> None:
+        self.received = self._ready.take()
+        if self.received is not None:
+            self._handoff.work.begin(self.received, self.thread_id)
 
     def _skip(self, received: Delivery) -> None:
         self._inbox.in_progress.pop(id(received.message), None)

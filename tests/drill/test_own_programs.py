@@ -49,6 +49,24 @@ def test_it(ledgermq_cluster):
     with producer:
         producer.send("Orders", "order 1")
 """
+KEPT_PRODUCER = """
+import atexit, functools, pytest
+from ledgermq import sync, testing
+
+@functools.cache
+def producer():
+    atexit.register((kept := sync.Producer("shop").start()).close)
+    return kept
+
+@pytest.mark.parametrize("kind", [sync.SimpleConsumer, sync.Consumer] * 2)
+def test_it(ledgermq_session_cluster, kind):
+    name = kind.__name__
+    for tag in ("paid", "other"):
+        producer().send(name, "order", tag=tag)
+    consumer = kind(name, {name: "paid"}, start="earliest", retry_delay=0.3)
+    stats = testing.drain(consumer, lambda message: 1 / message.reconsume_times, timeout=10)
+    assert (stats.retried, stats.acknowledged) == (1, 1)
+"""
 
 
 def own_pytest(folder: Path, *plugins: str) -> subprocess.Popen[str]:
@@ -108,6 +126,13 @@ def test_fixture_redirects_a_client_that_was_created_at_import(tmp_path: Path) -
     with own_pytest(tmp_path) as run:
         printed, _ = run.communicate(timeout=120)
     assert "1 passed" in printed, printed
+
+
+def test_tests_with_a_kept_producer_share_the_session_cluster(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(KEPT_PRODUCER)
+    with own_pytest(tmp_path) as run:
+        printed, _ = run.communicate(timeout=120)
+    assert "4 passed" in printed, printed
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])

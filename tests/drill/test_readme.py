@@ -99,7 +99,7 @@ def test_python_client(reader: Reader) -> None:
         assert own == ["open", "pay in", "pay out"]
     decided = {"parcel 1 after 0 failures", "too early after 1 failures", "1 dead-lettered"}
     assert set(shown["decide.py"].splitlines()) == decided
-    assert shown["redeliver.py"] == "Parcels b'nonsense' 1 Reject: no order\n"
+    assert shown["redeliver.py"] == "Parcels b'nonsense' 1 Reject: no order\n1 replayed\n"
     assert sum(map(int, re.findall(r"^(\d+) messages", shown["poll.py"], re.MULTILINE))) == 100
     assert len(shown["simple.py"].splitlines()) == 100
     assert shown["urgent.py"].splitlines() == ["9 b'password reset'", "None b'newsletter'"]

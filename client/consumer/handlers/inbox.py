@@ -8,7 +8,7 @@ from typing import Generic
 
 from ledgermq.client.errors import ClientClosed
 from ledgermq.client.routing.instance import Instance
-from ledgermq.remoting.bodies.consumer import HandlerInfo
+from ledgermq.remoting.bodies.consumer import HandlerInfo, Holdup
 
 from .ready_queue import D, ReadyQueue
 
@@ -23,6 +23,7 @@ class Inbox(Generic[D]):
         settled: set whenever the application has finished a message.
         collect: applies the acknowledgements that the threads of a blocking consumer have queued.
         handlers: describes the messages that the program has; its argument: with their stacks.
+        holdups: describes a pause.
         collect_ms: the interval of `collect` while messages keep finishing.
     """
 
@@ -35,6 +36,7 @@ class Inbox(Generic[D]):
         self.in_progress: dict[int, tuple[D, object]] = {}
         self.settled = asyncio.Event()
         self.collect: Callable[[], None] = lambda: None
+        self.holdups: Callable[[], list[Holdup]] = list
         self.handlers: Callable[[bool], list[HandlerInfo]] = lambda _with_stacks: []
 
     def demand(self, concurrency: int, batch_size: int = 1) -> AbstractContextManager[None]:
@@ -48,6 +50,19 @@ class Inbox(Generic[D]):
     def put_back(self, batch: list[D]) -> None:
         """Make the messages of a batch the next ones again."""
         self.ready.put_back(batch)
+
+    def put_last(self, batch: list[D]) -> None:
+        """Deliver messages again after the others, in any worker; it costs no retry."""
+        self.ready.put_last(batch)
+
+    def make_room(self, spare: list[D], key_delay_s: float) -> int:
+        """Return ready messages to the broker if they keep new ones out; return their number."""
+        del spare, key_delay_s
+        return 0
+
+    def wake(self) -> None:
+        """Continue after a pause."""
+        self.ready.wake_all()
 
     def is_exhausted_by(self, batch: list[D]) -> bool:
         """Return whether a backlog can be read only after this batch is acknowledged."""

@@ -77,6 +77,10 @@ class KeyOrder(Generic[D]):
             self._waiting[key].appendleft(received)
         return not must_wait
 
+    def held_key(self, received: D) -> Hashable:
+        """Return the key of a taken message; None if no other message can wait for it."""
+        return self._keys.get(id(received.message))
+
     def _leave_batch(self, key: Hashable) -> bool:
         """Count one delivered message less; return whether the key has others."""
         others = self._batched.pop(key, 0)

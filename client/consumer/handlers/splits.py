@@ -1,20 +1,19 @@
 """Decides how and when the messages of failed batches are handled again. No I/O.
 
-A failure may mean a bad message, or an outage of the handler's database. A failed batch is split
-into halves, which isolates a bad message. But one bad message cannot fail disjoint calls. After
-several of those the worker *backs off*: it makes only *probes*, calls with one message, until one
-succeeds. A larger probe could not tell an outage from many bad messages. Nor can time, so the
-pauses shrink again unless the error itself shows an outage.
+A failed batch is split into halves, which isolates a bad message. After a `Retry` without names,
+the halves wait for its delay. One message cannot fail disjoint calls, so after several of those the
+worker makes only *probes*, calls with one message, until one succeeds. `BackOff` has the rule for
+other errors.
 """
 
-import re
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Generic
 
-from ledgermq.client.decisions import Reject, Retry
+from ledgermq.client.decisions import Retry
 
+from .back_off import is_about_data
 from .ready_queue import D
 from .retry_rules import RetryRules
 
@@ -23,32 +22,7 @@ _DISJOINT_FAILURES: Final = 3
 FIRST_PAUSE_S, MAX_PAUSE_S, _GROWTH = 0.02, 5.0, 1.25
 _MIN_RETRY_PAUSE_S, MAX_DELAY_S = 0.1, 60.0
 _MAX_KNOWN: Final = 100_000
-# By name, because each database driver has its own classes: those of PEP 249, and asyncpg's.
-_ROW_ERRORS: Final = {"DataError", "IntegrityError", "IntegrityConstraintViolationError"}
-# Parts of the names of such classes that show an outage.
-_OUTAGE: Final = re.compile(
-    "Connect|Time[dD]?[oO]ut|Unavailable|Operational|Interface|Network|Transport|SSL|gaierror"
-)
-_MAX_CAUSES: Final = 5
-# Other errors delay the messages behind them for about this long.
-DOUBT_S: Final = 60.0
-
-
-def _is_about_data(error: BaseException) -> bool:
-    """Return whether an error shows a bad message. Probes would take hours for many of those."""
-    if isinstance(error, Reject | ValueError | LookupError | TypeError):
-        return not isinstance(error, OSError)  # an invalid certificate is also a ValueError
-    return any(kind.__name__ in _ROW_ERRORS for kind in type(error).__mro__)
-
-
-def _shows_outage(error: BaseException) -> bool:
-    """Return whether an error, or one of its causes, is about a service and not about a message."""
-    for _ in range(_MAX_CAUSES):
-        names = " ".join(kind.__name__ for kind in type(error).__mro__)
-        if isinstance(error, Retry) or type(error) is OSError or _OUTAGE.search(names):
-            return True
-        error = error.__cause__ or error.__context__ or error
-    return False
+_MAX_TIMED_OUT: Final = 256
 
 
 @dataclass(eq=False)
@@ -62,28 +36,25 @@ class Splits(Generic[D]):
     """The failures of one batch handler. Times are seconds of a monotonic clock.
 
     Attributes:
-        failures: the disjoint calls that have failed since the last success.
-        probe_s: while the worker backs off, the time of its next probe.
+        failures: the disjoint calls that have raised `Retry` since the last success.
+        probe_s: the time of the next probe.
     """
 
     def __init__(self, rules: RetryRules) -> None:
         self.failures = 0
         self.probe_s = 0.0
         self._rules = rules
-        self._was_retry = False
         # Split and batch size by message id, because a returned message may come back.
         self._parts: OrderedDict[str, tuple[Split, int]] = OrderedDict()
         # Since the last success: the ids of the first failed calls, and the batches that timed out.
         self._failed: list[set[str]] = []
-        self._timed_out: list[list[D]] = []
+        self._timed_out: deque[list[D]] = deque(maxlen=_MAX_TIMED_OUT)
         self._lone_failures = 0
         self._probe: D | None = None
         self._pause_s = FIRST_PAUSE_S
-        # When the back-off began.
-        self._since_s = 0.0
 
     @property
-    def is_backing_off(self) -> bool:
+    def is_probing(self) -> bool:
         """Whether the worker makes only probes."""
         return self.failures >= _DISJOINT_FAILURES
 
@@ -104,12 +75,11 @@ class Splits(Generic[D]):
         """Choose among the messages that have used the fewest retries.
 
         Bad messages often come in a row, so it takes the newest and the middle one in turn.
-        A handler may raise `Retry` for every new message, so then those that have waited go first,
+        A handler may raise `Retry` for every new message, so those that have waited go first,
         for half of their retries.
         """
-        if self._was_retry:
-            most = self._rules.max_retries // 2
-            ready = [each for each in ready if 0 < each.message.reconsume_times <= most] or ready
+        most = self._rules.max_retries // 2
+        ready = [each for each in ready if 0 < each.message.reconsume_times <= most] or ready
         fewest = min(received.message.reconsume_times for received in ready)
         fresh = [received for received in ready if received.message.reconsume_times == fewest]
         self._probe = fresh[-1 if self.failures % 2 else len(fresh) // 2]
@@ -126,7 +96,8 @@ class Splits(Generic[D]):
             for received in timed_out:
                 if self._parts.pop(received.message.msg_id, None):
                     received.max_batch = len(timed_out)
-        self._failed, self._timed_out, self._probe = [], [], None
+        self._timed_out.clear()
+        self._failed, self._probe = [], None
         self.failures = self._lone_failures = 0
         self.probe_s, self._pause_s = 0.0, FIRST_PAUSE_S
 
@@ -134,14 +105,15 @@ class Splits(Generic[D]):
         """Record a failure, and limit the next batches of its messages; return their delay."""
         split = self.split_of(batch[0]) or Split()
         is_new = not all(received.message.reconsume_times for received in batch)
-        may_be_outage = is_new and not (split.has_succeeded or _is_about_data(error))
-        if may_be_outage:
-            self._was_retry = isinstance(error, Retry)
-            self._count(batch, now_s)
-        if batch[0] is self._probe:
-            self._probe, self.probe_s = None, now_s + self._pause_s * may_be_outage
-            if may_be_outage:
-                self._pause_s = min(self._next_pause(error, now_s), MAX_PAUSE_S)
+        may_be_outage = is_new and not split.has_succeeded
+        self._lone_failures += may_be_outage and len(batch) == 1 and not is_about_data(error)
+        if is_probe := batch[0] is self._probe:
+            self._probe, self.probe_s = None, now_s
+        if may_be_outage and isinstance(error, Retry):
+            self._count(batch)
+            if is_probe:
+                self.probe_s += self._pause_s
+                self._pause_s = min(self._next_pause(error), MAX_PAUSE_S)
         if len(batch) == 1:
             self._parts.pop(batch[0].message.msg_id, None)
             return 0
@@ -157,18 +129,15 @@ class Splits(Generic[D]):
             return 0
         return min(self._rules.retry_delay_s if error.delay is None else error.delay, MAX_DELAY_S)
 
-    def _next_pause(self, error: BaseException, now_s: float) -> float:
-        if isinstance(error, Retry) and error.delay is not None:
-            return min(2 * self._pause_s, max(error.delay, _MIN_RETRY_PAUSE_S))
-        if now_s - self._since_s > DOUBT_S and not _shows_outage(error):
-            return max(self._pause_s / 2, FIRST_PAUSE_S)
-        return _GROWTH * self._pause_s
+    def _next_pause(self, retry: Retry) -> float:
+        if retry.delay is None:
+            return _GROWTH * self._pause_s
+        return min(2 * self._pause_s, max(retry.delay, _MIN_RETRY_PAUSE_S))
 
-    def _count(self, batch: list[D], now_s: float) -> None:
-        self._lone_failures += len(batch) == 1
-        if self.is_backing_off:
+    def _count(self, batch: list[D]) -> None:
+        if self.is_probing:
             self.failures += 1
             return
         ids = {received.message.msg_id for received in batch}
         self._failed = [*filter(ids.isdisjoint, self._failed), ids]
-        self.failures, self._since_s = len(self._failed), now_s
+        self.failures = len(self._failed)

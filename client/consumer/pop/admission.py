@@ -50,6 +50,8 @@ _QUIET_S: Final = 1.0
 _DEFER_MS: Final = 1000
 # Batches that wait after `Retry` take no room, up to this multiple of the capacity.
 _MAX_DELAYED: Final = 4
+# After a `Pause`, the probe is one of so many. Returning the others costs copies, except for keys.
+_PROBE_MESSAGES, _PROBE_KEYS = 2, 32
 
 
 class Reason(Enum):
@@ -58,6 +60,7 @@ class Reason(Enum):
     NO_FREE_HANDLER = auto()  # or its second pop has asked for them
     PARTS_FIRST = auto()  # the next free handler takes a part of a failed batch
     SUSPECTS = auto()
+    PAUSED = auto()
     OTHER_SOURCE = auto()  # it is its turn
 
 
@@ -123,6 +126,8 @@ class Admission:
         self._takes_turns &= not ahead
         self.line[source] = None
         demand = self._demand(source, ahead, now_s)
+        if self._ready.is_held and isinstance(demand, Demand):
+            demand = self._for_probe(demand)
         if isinstance(demand, Reason):
             if source in self._open:  # other sources must not wait for the end of its second pop
                 del self.line[source]
@@ -150,7 +155,7 @@ class Admission:
         return (
             source in self._trickles
             and self.capacity >= _MIN_SHARED
-            and not (self._limits or self._expected_limit)
+            and not (self._limits or self._expected_limit or self._ready.is_held)
             and self._lookahead.count() > 0
         )
 
@@ -177,6 +182,14 @@ class Admission:
         if self._backlogs.get(source) and ahead + room > ahead // 2:
             return Demand(0, min(ahead + room, MAX_AHEAD // 2), per_key, may_wait=False)
         return Reason.NO_FREE_HANDLER
+
+    def _for_probe(self, demand: Demand) -> Demand | Reason:
+        ready = self._ready
+        if ready.is_blocked or ready.messages or not demand.free:
+            return Reason.PAUSED
+        if self._limits or self._expected_limit:
+            return Demand(1)
+        return Demand(_PROBE_KEYS if ready.is_ordered else _PROBE_MESSAGES)
 
     def _has_part(self) -> bool:
         ready = self._ready

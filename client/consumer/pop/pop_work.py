@@ -11,6 +11,7 @@ from ledgermq.client.consumer.handler import Subject
 from ledgermq.client.consumer.handlers.pacer import Pacer
 from ledgermq.client.consumer.handlers.retry_rules import RetryRules, summary
 from ledgermq.client.consumer.handlers.work import Work
+from ledgermq.client.decisions import Pause
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.bodies.consumer import HandlerInfo
@@ -78,7 +79,15 @@ class PopWork(Work[Leased]):
     @override
     async def fail(self, received: Leased, error: BaseException | None) -> None:
         await super().fail(received, error)
-        self.inbox.finish(received)
+        if not isinstance(error, Pause):
+            self.inbox.finish(received)
+
+    @override
+    async def wait_for_acks(self, batch: list[Leased]) -> None:
+        # A broker counts a failure against the first unacknowledged message of its key.
+        settling = self._leases.settling
+        if requests := {settling[each] for each in batch if each.following and each in settling}:
+            await asyncio.wait(requests)
 
     @override
     def put_back(self, received: Leased) -> None:
@@ -92,6 +101,8 @@ class PopWork(Work[Leased]):
     @override
     async def _acknowledge_early(self, received: Leased) -> None:
         await self._leases.acknowledge_now(received)
+        if self.inbox.admission.batch_size == 1 and id(received.message) in self._in_progress:
+            self.inbox.free_key(received)
 
     @override
     async def _settle_failure(self, received: Leased, error: BaseException | None) -> None:

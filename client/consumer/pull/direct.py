@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.client.decisions import Reject, Retry
+from ledgermq.client.decisions import Decision
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
@@ -19,7 +19,7 @@ async def process_directly(
     begin_ms = mono_ms()
     try:
         await process(message)
-    except (Retry, Reject) as e:
+    except Decision as e:
         result.consume_result, result.remark = "CR_LATER", repr(e)
     except Exception as e:  # noqa: BLE001 (the application's function)
         result.consume_result, result.remark = "CR_THROW_EXCEPTION", repr(e)

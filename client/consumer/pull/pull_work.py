@@ -10,7 +10,7 @@ from ledgermq.base.override import override
 from ledgermq.client.consumer.handlers.loop_exit import Outcome
 from ledgermq.client.consumer.handlers.work import Work
 from ledgermq.client.consumer.running_info import handler_info
-from ledgermq.client.decisions import Reject, Retry
+from ledgermq.client.decisions import Pause, Reject, Retry
 from ledgermq.client.errors import ClientClosed, ClientError
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.stats import ConsumerStats
@@ -70,6 +70,8 @@ class PullWork(Work[Received]):
             error: the exception that ends the consumer.
         """
         abandoned, self.abandoned = self.abandoned, []
+        if isinstance(error, Pause):
+            return
         decision = error if isinstance(error, Retry | Reject) else None
         failed = []
         for received, outcome in abandoned:

@@ -36,6 +36,8 @@ class Kind(StrEnum):
     FILTER_WAIT = "filter_wait"
     DIFFERENT_SUBSCRIPTIONS = "different_subscriptions"
     UNREADABLE_QUEUE = "unreadable_queue"
+    PAUSED_HANDLER = "paused_handler"
+    REQUEUED_TASK = "requeued_task"
     FAILING_HANDLER = "failing_handler"
     VANISHED_LOCK = "vanished_lock"
     SILENT_MEMBER = "silent_member"

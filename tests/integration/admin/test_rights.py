@@ -137,6 +137,10 @@ async def redeliver(t: Trial) -> None:
     await t.admin.redeliver(await t.root.dead_letters(t.group))
 
 
+async def replay(t: Trial) -> None:
+    assert await t.admin.replay_dead_letters(t.group) == 1
+
+
 async def redeliver_popped(t: Trial) -> None:
     (letter,) = await t.root.dead_letters(t.group)
     letter.message.properties[PropertyName.FIRST_POP_TIME] = "1"
@@ -203,6 +207,7 @@ TASKS = {
     "find messages and offsets": find,
     "list dead letters": lambda t: t.admin.dead_letters(t.group),
     "redeliver dead letters": redeliver,
+    "replay dead letters": replay,
     "redeliver dead letters of pops": redeliver_popped,
     "read a topic's settings": lambda t: t.admin.settings(t.topic),
     "create or change a topic": change_topic,

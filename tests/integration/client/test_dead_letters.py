@@ -22,6 +22,9 @@ from ledgermq import (
     WrongType,
     sync,
 )
+from ledgermq.client.admin import replay
+from ledgermq.testing import drain
+from tests.integration.admin.conftest import mqadmin
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
 
@@ -159,3 +162,50 @@ async def test_wrong_arguments_are_rejected():
         await admin.dead_letters("cg", since="latest")
     with pytest.raises(WrongType, match="dead_letters"):
         await admin.redeliver("cg")
+
+
+async def test_a_replay_continues_where_the_last_one_has_stopped(where, admin, monkeypatch):
+    async def refuse_the_third(session, letter):
+        if letter.message.body == b"2":
+            monkeypatch.undo()
+            raise AdminError("no leader", "Try again")
+        return await redeliver(session, letter)
+
+    assert await admin.replay_dead_letters("cg") == 0
+    bodies, redeliver, copies = [b"%d" % n for n in range(40)], replay.redeliver, []
+    await dead_lettered(where, admin, bodies, Reject())
+    monkeypatch.setattr(replay, "redeliver", refuse_the_third)
+    with pytest.raises(AdminError, match="replayed 2 dead letters, then stopped"):
+        await admin.replay_dead_letters("cg")
+    shown = await mqadmin("replayDeadLetters", "-n", where, "-g", "cg")
+    assert shown.out.split()[-2:] == ["cg", "38"]
+    assert await admin.replay_dead_letters("cg") == 0
+    await drain(Consumer("cg", "T", where, concurrency=1), copies.append)
+    assert [copy.body for copy in copies] == bodies
+    assert len(await admin.dead_letters("cg")) == 40
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("kind", [Consumer, SimpleConsumer])
+async def test_a_replay_ends_although_its_letters_fail_again(where, admin, kind):
+    async with (
+        Producer("pg", where) as producer,
+        kind("cg", "T", where, start="earliest") as worker,
+    ):
+        await producer.send_many("T", ["x"] * 150)
+        running = asyncio.create_task(worker.run(lambda _: Reject()))
+        await until(lambda: admin.dead_letters("cg"))
+        for total in (150, 300):
+            await until(lambda total=total: worker.stats.dead_lettered == total)
+            assert await admin.replay_dead_letters("cg") == 150
+    await running
+
+
+@pytest.mark.thorough
+async def test_the_position_of_a_replay_ends_with_its_topic(where, admin):
+    await dead_lettered(where, admin, [b"1", b"2"], Reject())
+    assert await admin.replay_dead_letters("cg") == 2
+    await drain(Consumer("cg", "T", where), bool)
+    await admin.delete_topic("%DLQ%cg")
+    await dead_lettered(where, admin, [b"3", b"4", b"5"], Reject())
+    assert await admin.replay_dead_letters("cg") == 3

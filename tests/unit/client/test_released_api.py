@@ -37,7 +37,7 @@ def api() -> Iterator[str]:
             yield name
             if not inspect.isclass(kind):
                 continue
-            yield from (f"{name} < {b.__name__}" for b in kind.__bases__ if b is not object)
+            yield from (f"{name} < {b.__name__}" for b in kind.__mro__[1:] if b is not object)
             own = [base for base in kind.__mro__ if base.__module__.startswith("ledgermq")]
             for member in sorted({m for base in own for m in vars(base)}):
                 value = getattr(kind, member)

@@ -16,7 +16,12 @@ from ledgermq.client.admin.health import combined
 from ledgermq.dashboard.pages.consumer_health import state_badge
 from ledgermq.dashboard.texts import catalogue
 from ledgermq.remoting.acl.rejections import MAX_GROUPS, PAUSE_MS, Rejections
-from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, HandlerInfo, ProcessQueueInfo
+from ledgermq.remoting.bodies.consumer import (
+    ConsumerRunningInfo,
+    HandlerInfo,
+    Holdup,
+    ProcessQueueInfo,
+)
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.bodies.stats import MessageQueue
@@ -75,6 +80,11 @@ def popping_at_a_full_disk(*others: QueueFacts) -> GroupFacts:
     return facts([queue(is_popped=True), *others], [POPPER], Obstacle(full_disk="95%"))
 
 
+def held_up(kind, lasted_ms) -> MemberFacts:
+    holdup = Holdup(kind=kind, topic="T", lasted_ms=lasted_ms)
+    return MemberFacts("p", info=ConsumerRunningInfo(holdups=[holdup]))
+
+
 MOVING = queue(1, head_since_ms=38_000, moved_ms=38_000)
 SILENT = MemberFacts("z", is_silent=True)
 HANGS = {"running_ms": 40_000}
@@ -83,6 +93,7 @@ LATELY = {"last_consume_timestamp": 99_000, "last_pull_timestamp": 100_000, "lan
 LONG_AGO = LATELY | {"last_consume_timestamp": 0}
 POPPER = MemberFacts("a")
 CASES = {
+    "a short pause": (facts([queue(is_popped=True)], [held_up(Kind.PAUSED_HANDLER, 9000)]), None),
     "a handler hangs": (facts([queue()], [member(0, handler=HANGS)]), Kind.BLOCKING_MESSAGE),
     "it hangs in a busy member": (
         facts([queue(), MOVING], [member(0, 1, handler=HANGS)]),
@@ -536,3 +547,10 @@ def test_rejections_are_bounded_and_end_after_a_pause() -> None:
     assert (len(rejections), rejections.current("g0", 0)) == (MAX_GROUPS, None)
     assert rejections.current("g1", PAUSE_MS) == (0, 0, "no")
     assert rejections.current("g1", PAUSE_MS + 1) is None
+
+
+@pytest.mark.parametrize("kind", [Kind.PAUSED_HANDLER, Kind.REQUEUED_TASK])
+def test_only_a_holdup_that_lasts_is_a_cause(kind) -> None:
+    assert suspicions(facts([], [held_up(kind, 29_000)]), at(40)) == []
+    [found] = suspicions(facts([], [held_up(kind, 30_000), POPPER])._replace(pops=True), at(40))
+    assert (found.cause.kind, found.cause.clients, found.cause.blocks) == (kind, ["p"], False)

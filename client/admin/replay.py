@@ -1,0 +1,80 @@
+"""Redelivers each dead letter of a consumer group once, the oldest first.
+
+The offsets of `TOOLS_GROUP` in the dead-letter topic record the progress. The retirement of a
+broker group shares them: it moves only the letters that are not replayed, so none is sent twice.
+"""
+
+from collections.abc import AsyncIterator
+
+from ledgermq.client.errors import AdminError, ClientError
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.offset import QueryConsumerOffsetRequest, QueryConsumerOffsetResponse
+from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import DLQ_PREFIX, PERM_READ, TOOLS_GROUP
+
+from .dead_letters import DeadLetter, redeliver
+from .groups import put_offset
+from .session import Session, TopicMissingError
+from .session_reads import Queue, ReadRange, bounds, read_messages, readable_queues
+
+
+async def replay(session: Session, group: str) -> int:
+    """Redeliver the letters that are stored now, and not replayed yet; return their number."""
+    sources = {queue: _unreplayed(session, queue) for queue in await _queues(session, group)}
+    # This fixes the ends of all queues before the first copy can fail again.
+    heads = {queue: head for queue in sources if (head := await anext(sources[queue], None))}
+    count = 0
+    while heads:
+        queue = min(heads, key=lambda queue: heads[queue].store_timestamp_ms)
+        letter = heads.pop(queue)
+        try:
+            await redeliver(session, DeadLetter(letter))
+            count += 1
+            await _store_position(session, queue, letter.queue_offset + 1)
+            if head := await anext(sources[queue], None):
+                heads[queue] = head
+        except ClientError as e:
+            raise AdminError(
+                f"replayed {count} dead letters, then stopped at {letter.msg_id}: {e.problem}",
+                f"The next replay continues there. {e.next_step}",
+            ) from e
+    return count
+
+
+async def _queues(session: Session, group: str) -> list[Queue]:
+    topic = DLQ_PREFIX + group
+    try:
+        await session.leaders_of(topic)  # raises if one is missing
+        route = await session.route(topic)
+    except TopicMissingError:  # the first dead letter creates the topic
+        return []
+    if closed := [data.broker_name for data in route.queue_datas if not data.perm & PERM_READ]:
+        raise AdminError(
+            f"the topic {topic} is not readable at {', '.join(closed)}",
+            "Give it the permission 6: mqadmin help updateTopicPerm",
+        )
+    return readable_queues(route, topic, None, None)
+
+
+async def _unreplayed(session: Session, queue: Queue) -> AsyncIterator[MessageExt]:
+    wanted = ReadRange(TOOLS_GROUP, await _position(session, queue), None, None)
+    first, end = await bounds(session, queue, wanted)
+    if first > end:  # the position is that of a deleted topic with this name
+        wanted, first = ReadRange(TOOLS_GROUP, None, None, None), 0
+    if first < end:
+        await _store_position(session, queue, first)  # without that right, nothing may be sent
+    async for letter in read_messages(session, queue, wanted, end - first):
+        yield letter
+
+
+async def _position(session: Session, queue: Queue) -> int:
+    header = QueryConsumerOffsetRequest(
+        consumer_group=TOOLS_GROUP, topic=queue.topic, queue_id=queue.queue_id
+    )
+    code, absent = RequestCode.QUERY_CONSUMER_OFFSET, ResponseCode.QUERY_NOT_FOUND
+    found = await session.call_broker(queue.addr, code, header, accept=[absent])
+    return 0 if found.code == absent else QueryConsumerOffsetResponse.from_ext(found.ext).offset
+
+
+async def _store_position(session: Session, queue: Queue, offset: int) -> None:
+    await put_offset(session, queue.addr, TOOLS_GROUP, queue.topic, queue.queue_id, offset)
