@@ -214,6 +214,11 @@ class BrokerMetrics:
             "ledgermq_disk_used_ratio", "Used share of the log's disk, 0 to 1", info.disk_used_ratio
         )
         figures.gauge(
+            "ledgermq_disk_state",
+            "1 for the state of the disk: fine, nearly_full, removing (young log files) or full",
+            [({"state": info.disk_state}, 1)],
+        )
+        figures.gauge(
             "ledgermq_broker_ready",
             "1: takes messages, as the leader of a group or as a master",
             int(self.engine.node.ready),

@@ -145,6 +145,13 @@ class StoreKeys:
         "diskSpaceWarningLevelRatio", v.integer(35, 90), 90,
         "When the disk is fuller, sends are rejected", unit="percent", live=True,
     )  # fmt: skip
+    disk_space_enough_free_bytes: int = key(
+        "diskSpaceEnoughFreeBytes", v.integer(0, 1 << 60), 0,
+        "Free space that is enough on a disk of any size. Young log files are then removed only"
+        " below 5/6 of it, and sends are rejected only below 2/3. A percentage that the"
+        " configuration sets still applies. 0: only the percentages count",
+        unit="bytes", live=True,
+    )  # fmt: skip
     clean_file_forcibly_enable: bool = key(
         "cleanFileForciblyEnable", v.boolean, True,
         "false: a log file younger than fileReservedTime is never removed", live=True,

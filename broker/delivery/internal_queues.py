@@ -16,10 +16,11 @@ from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.broker.key_index.index_view import Feed
+from ledgermq.broker.log.disk_gauge import DiskGauge
+from ledgermq.broker.log.disk_limits import bytes_text
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.log.retention_rules import DiskGauge
 from ledgermq.broker.log.stored_message import Stored, unpack_messages
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.broker.state.topics import LOG_POSITION_ID
@@ -34,8 +35,6 @@ _PAUSE_S: Final = 0.02
 # Limits of one read.
 _MAX_COUNT: Final = 128
 _MAX_BYTES: Final = 1 << 20
-# Copies may fill the disk up to this ratio. The rest is for pop notes, offsets and snapshots.
-_MAX_USED_RATIO: Final = 0.98
 
 
 class NotStoredError(LedgerMQError):
@@ -139,12 +138,13 @@ class InternalQueues:
         Raises:
             NoRoomError: the reserve is used up.
         """
-        if self.gauge.measure() <= _MAX_USED_RATIO:
+        self.gauge.measure()
+        if self.gauge.use.free >= (limit := self.gauge.limits.copies):
             return
         size = sum(self._node.records.sizes(rescued))
         if not 0 < size <= self.gauge.rescue_bytes:
             raise NoRoomError(
-                f"the disk is more than {_MAX_USED_RATIO:.0%} full. Free some space there, or let"
+                f"the disk has less than {bytes_text(limit)} free. Free some space there, or let"
                 f" the consumers read the messages that {KEEP_UNREAD_FOR} keeps for them"
             )
         self.gauge.rescue_bytes -= size

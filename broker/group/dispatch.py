@@ -348,6 +348,8 @@ class Dispatcher(Dispatched):
             self._keeper.deleted.add(change.name)
         elif change.kind is ChangeKind.TOPIC_EXPIRED:
             self._drop_expired(change.name)
+        elif change.kind is ChangeKind.LOG_BEGIN:
+            self._keeper.remove_files_soon()
         if self._callbacks is not None:
             self._callbacks.on_change(change)
 

@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING
 from ledgermq.base.errors import CallerError, LedgerMQError
 from ledgermq.base.override import override
 from ledgermq.base.replaced_stores import Record, Side, StoreAt
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import Tasks, cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.key_index.index_view import Feed, IndexView
 from ledgermq.broker.key_index.key_index import KeyIndex
 from ledgermq.broker.log.closing import close_all
+from ledgermq.broker.log.disk_gauge import ReadDisks, empty_disk
 from ledgermq.broker.log.engine import Engine, EngineEvents
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
@@ -77,8 +78,6 @@ log = logging.getLogger(__name__)
 
 # A leader must serve: a node that is not up to date after this time lets another one lead.
 _BEHIND_S = 1.0
-# Pause between checks while expired files wait for the removal of older ones.
-_NEXT_REMOVAL_S = 0.5
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -115,7 +114,7 @@ class GroupEngine(Engine):
         *,
         bootstrap: bool = False,
         force: bool = False,
-        disk_used_ratio: Callable[[], float] = lambda: 0.0,
+        read_disks: ReadDisks = empty_disk,
     ) -> None:
         """Open the store.
 
@@ -124,8 +123,7 @@ class GroupEngine(Engine):
             host: this machine unless given.
             bootstrap: let the group continue with this node's log.
             force: with `bootstrap`, even if another node has a longer log.
-            disk_used_ratio: returns the use of the disk, 0 to 1; old entries are removed earlier
-                on a full one.
+            read_disks: returns the use of the disks; old entries are removed earlier on a full one.
 
         Raises:
             CallerError, StorageError: the store cannot be used; the text says what to do.
@@ -155,7 +153,7 @@ class GroupEngine(Engine):
         self._history = None if self.archive_store is None else self._make_history()
         self.reader = self._make_reader()
         self.index = self._make_index(host) if config.message_index_enable else None
-        self._retention = self._make_retention(disk_used_ratio)
+        self._retention = self._make_retention(read_disks)
         self.gauge = self._retention.gauge
         self.node.attach(self.log, self.dispatcher, self.gauge.refusal)
         self.member_changes = MemberChanges(self.node)
@@ -165,7 +163,7 @@ class GroupEngine(Engine):
         self._expirer = TopicExpirer(
             self.node, self.reader, self._retention.clock, events.needed_offsets
         )
-        self._retaining: asyncio.Task[None] | None = None
+        self._retaining = Tasks()
         self._progress_check: asyncio.TimerHandle | None = None
         self._index_reset: asyncio.Task[None] | None = None
 
@@ -180,13 +178,13 @@ class GroupEngine(Engine):
             history=self._history_in_use,
         )
 
-    def _make_retention(self, disk_used_ratio: Callable[[], float]) -> Retention:
+    def _make_retention(self, read_disks: ReadDisks) -> Retention:
         return Retention(
             self.log,
             self._config,
             metadata=self.metadata,
             applied=lambda: self.dispatcher.applied,
-            disk_used_ratio=disk_used_ratio,
+            read_disks=read_disks,
             append=self.node.forget_before,
             record_gap=self.node.change,
             before_removal=self._events.before_removal,
@@ -401,8 +399,9 @@ class GroupEngine(Engine):
                 f" {e.strerror or e}. Find the process that uses it: lsof -i:{port}"
             ) from e
         self.dispatcher.committed(self.log.core.commit)
-        self._retention.measure()
-        self._retaining = asyncio.get_running_loop().create_task(self._retain())
+        self.gauge.measure()
+        self._retaining.start(self.gauge.follow())
+        self._retaining.start(self.gauge.repeat(self._retain, self._stop))
         self._check_progress_later()
         if self._history is not None:
             self._history.start()
@@ -425,25 +424,20 @@ class GroupEngine(Engine):
             self.log.give_way()
         self._check_progress_later()
 
-    async def _retain(self) -> None:
+    async def _retain(self, is_regular: bool) -> bool:
         """Remove old log files and messages if this node leads; then old files of the key index."""
-        has_more = False
-        while True:
-            interval_s = self._config.clean_resource_interval_ms / 1000
-            await asyncio.sleep(min(interval_s, _NEXT_REMOVAL_S) if has_more else interval_s)
-            try:
-                self._retention.measure()
-                has_more = self.node.ready and await self._retention.check()
-                if self.node.ready:
-                    await self._expirer.check()
-                if self.index is not None:
-                    with translated_errors(self._config.index_dir, "removal of files"):
-                        await self.index.remove_below(self.log.begin.pos)
-            except DiskFullError as e:
-                log.warning("old files cannot be removed yet: %s", e)
-            except (LedgerMQError, OSError) as e:
-                self._stop(e)
-                return
+        is_blocked = True
+        try:
+            if self.node.ready:
+                is_blocked = await self._retention.check(is_regular=is_regular)
+            if self.node.ready and is_regular:
+                await self._expirer.check()
+            if self.index is not None:
+                with translated_errors(self._config.index_dir, "removal of files"):
+                    await self.index.remove_below(self.log.begin.pos)
+        except DiskFullError as e:
+            log.warning("old files cannot be removed yet: %s", e)
+        return is_blocked
 
     def node_state(self) -> dict[str, str]:
         """Role and log of this node; also its leader or, at the leader, its followers' logs."""
@@ -492,7 +486,7 @@ class GroupEngine(Engine):
             await self._history.close()
         if self._progress_check is not None:
             self._progress_check.cancel()
-        await cancel_all(self._retaining)
+        await cancel_all(*self._retaining)
         if self.index is not None:
             await asyncio.gather(*filter(None, [self._index_reset]), return_exceptions=True)
             await self.index.close()

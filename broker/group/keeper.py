@@ -91,6 +91,10 @@ class Keeper(KeeperBase):
         self._is_awaited = True
         self._wake.set()
 
+    def remove_files_soon(self) -> None:
+        """Run the next round now: the group has moved its log begin."""
+        self._wake.set()
+
     def _fail(self, error: Exception) -> None:
         """Mark the queue files as unreliable, since a sync may have failed, and stop the node."""
         try:

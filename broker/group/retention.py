@@ -12,15 +12,18 @@ A file that the archive lacks stays, unless the disk forces its removal. That le
 import logging
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from itertools import pairwise
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.log.disk_gauge import DiskGauge, ReadDisks
+from ledgermq.broker.log.disk_limits import reported_excess, reported_percent
 from ledgermq.broker.log.engine import BeforeRemoval, keep_nothing
+from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
 from ledgermq.broker.log.retention_rules import (
     REQUESTED_CHECKS,
     AgeClock,
-    DiskGauge,
     RetentionRules,
     local_hour,
 )
@@ -32,15 +35,12 @@ from ledgermq.remoting.message.record import peek_record
 
 log = logging.getLogger(__name__)
 
-# After this time all nodes have removed the files, and have reported their disks again.
-_REPORTS_AGAIN_MS = 30_000
-
 
 class Retention:
     """Decides which entries the group removes; the ready leader runs `check` every few seconds.
 
     Attributes:
-        gauge: whether this node refuses writes, by its own disk only. Followers `measure` too,
+        gauge: whether this node refuses writes, by its own disk only. Followers measure too,
             because a new leader must know at once.
         clock: for the age of messages.
     """
@@ -52,8 +52,8 @@ class Retention:
         *,
         metadata: Metadata,
         applied: Callable[[], int],
-        disk_used_ratio: Callable[[], float],
-        append: Callable[[int], None],
+        read_disks: ReadDisks,
+        append: Callable[[int], Awaitable[None]],
         record_gap: Callable[[ArchiveGap], Awaitable[None]],
         before_removal: BeforeRemoval = keep_nothing,
         last_store_ms: int = 0,
@@ -65,17 +65,19 @@ class Retention:
             log_server: the log.
             metadata: has the log begin that was decided last.
             applied: returns the highest index dispatched here.
-            disk_used_ratio: returns the use of this node's fullest disk, 0 to 1.
-            append: appends a `LogBegin` with this index.
+            read_disks: returns the use of this node's disks.
+            append: appends a `LogBegin` with this index, and waits for its commit.
             record_gap: appends the gap, and waits for its commit.
             before_removal: see `EngineEvents`.
             last_store_ms: see `AgeClock`.
             hour_of: ms since 1970 -> hour of the day, local.
         """
         self._config = config
-        self._rules = RetentionRules.of(config)
         self._requested_checks = 0
-        self.gauge = DiskGauge(disk_used_ratio, self._rules.full_ratio)
+        self.gauge = DiskGauge(
+            config, read_disks, lambda: (log_server.begin.pos, log_server.ledger.end_pos)
+        )
+        self.gauge.listeners.append(self._measured)
         self._log = log_server
         self._metadata = metadata
         self._applied = applied
@@ -84,8 +86,8 @@ class Retention:
         self._waits_for_archive = False
         self._before_removal = before_removal
         self._hour_of = hour_of
-        # Until then the reports of followers' disks may be older than the last removal.
-        self._reports_count_from_ms = 0
+        self._forced = ForcedRemoval()
+        self._requested_begin = 0
         self.clock = AgeClock(log_server.wall_ms, log_server.host.mono_ms, last_store_ms)
         # First index of a complete file -> store time of its last message, and when that was read
         # (steady clock).
@@ -95,55 +97,67 @@ class Retention:
         """Let the next checks remove expired files at any hour."""
         self._requested_checks = REQUESTED_CHECKS
 
-    def measure(self) -> None:
-        """Measure this node's disk, and report it to the log, which compares it with the others.
+    def _measured(self) -> None:
+        """Report the disk to the log: a full leader hands over, if a follower has room."""
+        self._log.report_disk(reported_percent(self._config, self.gauge.use))
+        if self._log.is_leader and any(self._excess()[:2]):
+            self.gauge.hurry()
 
-        A leader whose disk is full hands leadership over, if a follower has room.
-        """
-        used_ratio = self.gauge.measure()
-        # Rounded up: what exceeds a limit in whole percents here must exceed it for the leader too.
-        percent = 100 if self.gauge.is_full else math.ceil(used_ratio * 100)
-        self._log.report_disk(min(percent, 100))
+    def _excess(self) -> Excess:
+        config, end_pos = self._config, self._log.ledger.end_pos
+        _, percent = self._log.disk_percents()
+        reported = 0
+        if config.clean_file_forcibly_enable and percent > reported_percent(config, self.gauge.use):
+            reported = reported_excess(config, percent, end_pos - self._log.begin.pos)
+        # The members may share a disk. If they do not, the next measurements show the rest.
+        own = math.ceil(self.gauge.excess / max(len(self._log.members.now), 1))
+        return Excess(own, reported, end_pos)
 
-    async def check(self) -> bool:
+    async def check(self, *, is_regular: bool = True) -> bool:
         """Move the group's log begin if files have expired; only on the ready leader.
 
         Returns:
-            Whether further files have expired, and wait for a removal that is under way.
+            Whether a file must stay for now, although it has expired or the disk needs room.
 
         Raises:
             StorageError: the log cannot be read.
         """
-        self.measure()
-        fullest_percent, needed_percent = self._log.disk_percents()
-        if self._log.host.mono_ms() < self._reports_count_from_ms:
-            needed_percent = 0
         now_ms = self.clock.now_ms(self._config.file_reserved_hours)
         segments = await self._segments(now_ms)
-        self._rules = RetentionRules.of(self._config)
-        at_any_hour = self._requested_checks > 0
-        self._requested_checks = max(self._requested_checks - 1, 0)
-        vital_ratio = max(self.gauge.used_ratio, needed_percent / 100)
-        count = self._rules.count_expired(
-            [last_ms for _, last_ms in segments],
-            now_ms,
-            None if at_any_hour else self._hour_of(self._log.wall_ms()),
-            used_ratio=fullest_percent / 100,
-            vital_ratio=vital_ratio,
-        )
-        count = self._limit_to_archive(segments, count, vital_ratio)
-        starts = {first: start for start, first in self._log.ledger.segment_begins()}
         decided = begin = self._metadata.log_begin
+        is_pending = False
+        while segments[1:] and segments[1][0] <= decided:
+            is_pending = bool(segments.pop(0))
+        self.gauge.measure()
+        excess, mono_ms = self._excess(), self._log.host.mono_ms
+        if is_pending and decided != self._requested_begin:  # an earlier leader's decision
+            self._forced.removed(excess, -self._config.mapped_file_size_commit_log, mono_ms())
+        needed = self._forced.needed_bytes(excess, mono_ms(), is_pending=is_pending)
+        count = self._count_expired(segments, now_ms, needed)
+        count = self._limit_to_archive(segments, count, is_forced=needed > 0)
+        starts = {first: start for start, first in self._log.ledger.segment_begins()}
         for (_, last_ms), (following, _) in pairwise(segments[: count + 1]):
-            if following > decided:
-                if not await self._prepare_removal(following, starts.get(following, 0), last_ms):
-                    self._requested_checks += at_any_hour
-                    break
-                begin = following
+            if not await self._prepare_removal(following, starts.get(following, 0), last_ms):
+                break
+            begin, count = following, count - 1
+            needed -= self._config.mapped_file_size_commit_log
         if begin > decided:
-            self._reports_count_from_ms = self._log.host.mono_ms() + _REPORTS_AGAIN_MS
-            self._append(begin)
-        return count > 0 and segments[0][0] < begin < segments[count][0]
+            self._requested_begin = begin
+            with suppress(PeerError):  # the next check repeats it
+                await self._append(begin)
+                self._forced.removed(excess, needed, mono_ms())
+        if count and (is_pending or begin > decided):  # further copies wait for that removal
+            self.gauge.hurry()
+            return False
+        if is_regular and not count:
+            self._requested_checks = max(self._requested_checks - 1, 0)
+        return count > 0 or (needed > 0 and begin == decided)
+
+    def _count_expired(self, segments: list[tuple[int, int]], now_ms: int, excess: int) -> int:
+        is_low = self._log.disk_percents()[0] > self._config.disk_max_used_percent
+        hour = None if is_low or self._requested_checks else self._hour_of(self._log.wall_ms())
+        times = [last_ms for _, last_ms in segments]
+        return RetentionRules.of(self._config).count_expired(times, now_ms, hour, excess)
 
     def _archived_index(self) -> float:
         """The entries below this index do not wait for the archive.
@@ -156,7 +170,7 @@ class Retention:
         return state.next_index if state else 0
 
     def _limit_to_archive(
-        self, segments: list[tuple[int, int]], count: int, vital_ratio: float
+        self, segments: list[tuple[int, int]], count: int, *, is_forced: bool
     ) -> int:
         """Return how many of `count` expired files may be removed; at most one unarchived one."""
         end = self._archived_index()
@@ -167,7 +181,7 @@ class Retention:
         # A file that has just been completed is probably being uploaded.
         age_ms = segments[-1][1] - segments[0][1]
         is_overdue = age_ms >= self._config.tiered_store_group_commit_timeout_ms
-        if self._rules.is_forced(vital_ratio) and (is_overdue or self.gauge.is_full):
+        if is_forced and (is_overdue or self.gauge.is_full):
             return 1
         if is_overdue and not self._waits_for_archive:
             self._waits_for_archive = True

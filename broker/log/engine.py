@@ -13,9 +13,9 @@ from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.stats import BrokerStats
 
+from .disk_gauge import DiskGauge
 from .node import BrokerNode
 from .reader import MessageReader
-from .retention_rules import DiskGauge
 
 BeforeRemoval = Callable[[int], Awaitable[bool]]
 NeededOffsets = Callable[[Container[str]], Awaitable[Mapping[QueueKey, int]]]

@@ -17,6 +17,7 @@ from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.key_index.index_view import Feed, IndexView
 from ledgermq.broker.key_index.key_index import KeyIndex
 from ledgermq.broker.log.closing import close_all
+from ledgermq.broker.log.disk_gauge import ReadDisks, empty_disk
 from ledgermq.broker.log.engine import Engine, EngineEvents
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.record_builder import RecordBuilder
@@ -66,14 +67,14 @@ class StandaloneEngine(Engine, TopicFiles):
         events: EngineEvents,
         host: Host | None = None,
         *,
-        disk_used_ratio: Callable[[], float] = lambda: 0.0,
+        read_disks: ReadDisks = empty_disk,
     ) -> None:
         """Open the store; checks the part of the log that may be damaged.
 
         Args:
             events: callbacks.
             host: this machine unless given.
-            disk_used_ratio: returns the use of the fullest disk, 0 to 1.
+            read_disks: returns the use of the disks.
 
         Raises:
             CallerError, StorageError: the store cannot be used; the text says what to do.
@@ -83,7 +84,7 @@ class StandaloneEngine(Engine, TopicFiles):
         self._host = host = host or Host()
         self._stopped = False
         self.is_clean = True
-        self._disk_used_ratio = disk_used_ratio
+        self._read_disks = read_disks
         self._threads = host.threads(4, "store")
         self._locks = ExitStack()
         with ExitStack() as opened:
@@ -232,7 +233,9 @@ class StandaloneEngine(Engine, TopicFiles):
             self._log,
             config,
             self._host,
-            disk_used_ratio=self._disk_used_ratio,
+            read_disks=self._read_disks,
+            log_bounds=lambda: (self.begin_pos, self.end_pos),
+            save_soon=self._keeper.save_soon,
             dispatched=lambda: self._keeper.saved_pos,
             on_begin_moved=self._on_begin_moved,
             on_stop=self._stop,

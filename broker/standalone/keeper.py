@@ -77,6 +77,7 @@ class StandaloneKeeper(KeeperBase):
         self._saved_units = self._synced_units = dispatcher.units
         self._saved_s = self._synced_s = 0.0
         self._start_unsaved = True
+        self._is_awaited = False
         self._pause_s = config.delete_consume_queue_files_interval_ms / 1000
         # Held while queue files are removed, one after the other.
         self._trimming = asyncio.Lock()
@@ -86,6 +87,11 @@ class StandaloneKeeper(KeeperBase):
         self._synced_s = self._now_s()
         self._saved_s = self._synced_s - self._thorough_s + min(_FIRST_SAVE_S, self._thorough_s)
         await super().run()
+
+    def save_soon(self) -> None:
+        """Save the queues now: the removal of a log file waits for that."""
+        self._is_awaited = True
+        self._wake.set()
 
     def _now_s(self) -> float:
         return asyncio.get_running_loop().time()
@@ -98,7 +104,7 @@ class StandaloneKeeper(KeeperBase):
             waited_s = self._now_s() - self._saved_s
             is_new = fresh_bytes > 0 or self._start_unsaved
             is_much = fresh >= _MOST_UNITS or fresh_bytes >= _MOST_BYTES
-            if is_much or (is_new and waited_s >= self._thorough_s):
+            if is_much or self._is_awaited or (is_new and waited_s >= self._thorough_s):
                 await self._save()
                 return
             units, waited_s = self._dispatcher.units, self._now_s() - self._synced_s
@@ -133,7 +139,7 @@ class StandaloneKeeper(KeeperBase):
         await self._queues.in_thread(self._state.save, pos, rows, store_ms)
         await self._queues.in_thread(self._checkpoint.save, times, Mark(flushed, pos))
         self.saved_pos, self._saved_units, self._saved_s = pos, units, self._now_s()
-        self._start_unsaved = False
+        self._start_unsaved = self._is_awaited = False
 
     def _times(self, pos: int, store_ms: int) -> StoreTimes:
         """The times that upstream uses after a kill.

@@ -11,17 +11,17 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import Tasks, cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.log.disk_gauge import DiskGauge, ReadDisks
 from ledgermq.broker.log.engine import BeforeRemoval, keep_nothing
+from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
 from ledgermq.broker.log.retention_rules import (
     REQUESTED_CHECKS,
     AgeClock,
-    DiskGauge,
     RetentionRules,
     local_hour,
 )
-from ledgermq.dledger.errors import StorageError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments, translated_error
 
@@ -62,14 +62,14 @@ class ReadsUnderWay:
 
 
 class Retention:
-    """Checks the files every `cleanResourceInterval`.
+    """Checks the files every `cleanResourceInterval`, and at once if the disk needs room.
 
     It removes the oldest file first and applies the rules again after each one, so that forced
     removal stops once there is room. A file that is being read stays until the next check, for at
     most `destroyMapedFileIntervalForcibly`; then it is emptied, and the read gets no more bytes.
 
     Attributes:
-        gauge: use of the disk; the node refuses sends while `gauge.is_full`.
+        gauge: use of the disk.
     """
 
     def __init__(
@@ -78,8 +78,10 @@ class Retention:
         config: BrokerConfig,
         host: Host,
         *,
-        disk_used_ratio: Callable[[], float],
+        read_disks: ReadDisks,
+        log_bounds: Callable[[], tuple[int, int]],
         dispatched: Callable[[], int],
+        save_soon: Callable[[], None],
         on_begin_moved: Callable[[int], None],
         on_stop: Callable[[Exception], None],
         reads: ReadsUnderWay,
@@ -95,9 +97,11 @@ class Retention:
         Args:
             commit_log: the log.
             host: clocks.
-            disk_used_ratio: returns the use of the fullest disk, 0 to 1.
+            read_disks: returns the use of the disks.
+            log_bounds: see `DiskGauge`.
             dispatched: returns the position up to which records are in the queues; files with later
                 records stay.
+            save_soon: lets that position advance.
             on_begin_moved: is called with the new begin of the log.
             on_stop: the node must stop, for this reason.
             reads: current reads of the log.
@@ -110,12 +114,16 @@ class Retention:
             pause: waits for a number of seconds.
         """
         self._rules = RetentionRules.of(config)
-        self.gauge = DiskGauge(disk_used_ratio, self._rules.full_ratio)
+        self.gauge = DiskGauge(config, read_disks, log_bounds)
+        self.gauge.listeners.append(self._measured)
         self._log = commit_log
         self._config = config
         self._host = host
         self._clock = AgeClock(host.wall_ms, host.mono_ms, last_store_ms)
         self._dispatched = dispatched
+        self._save_soon = save_soon
+        self._log_bounds = log_bounds
+        self._forced = ForcedRemoval()
         self._on_begin_moved = on_begin_moved
         self._on_stop = on_stop
         self._reads = reads
@@ -127,7 +135,7 @@ class Retention:
         # Both concern the oldest file, and are times of the steady clock.
         self._retry_ms = 0
         self._read_since_ms: int | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
         self._requested_checks = 0
 
     def remove_expired(self) -> None:
@@ -137,23 +145,22 @@ class Retention:
     def start(self) -> None:
         """Measure the disk now; check the files after each interval."""
         self.gauge.measure()
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._tasks.start(self.gauge.follow())
+        self._tasks.start(self.gauge.repeat(self.check, self._on_stop))
 
-    async def _run(self) -> None:
-        while True:
-            await self._pause(self._config.clean_resource_interval_ms / 1000)
-            try:
-                await self.check()
-            except StorageError as e:
-                self._on_stop(e)
-                return
+    def _measured(self) -> None:
+        if self.gauge.excess:
+            self.gauge.hurry()
 
     async def close(self) -> None:
         """Stop."""
-        await cancel_all(self._task)
+        await cancel_all(*self._tasks)
 
-    async def check(self) -> None:
+    async def check(self, is_regular: bool = True) -> bool:
         """Remove expired files, with a pause of `deleteCommitLogFilesInterval`.
+
+        Returns:
+            Whether a file must stay for now, although it has expired or the disk needs room.
 
         Raises:
             StorageError: the disk failed; stop the node.
@@ -161,33 +168,40 @@ class Retention:
         self.gauge.measure()
         self._rules = RetentionRules.of(self._config)
         at_any_hour = self._requested_checks > 0
-        self._requested_checks = max(self._requested_checks - 1, 0)
+        self._requested_checks -= at_any_hour and is_regular
         for _ in range(self._rules.max_files):
-            base = self._due(at_any_hour=at_any_hour)
+            excess = Excess(self.gauge.excess, 0, self._log_bounds()[1])
+            needed = self._forced.needed_bytes(excess, self._host.mono_ms(), is_pending=False)
+            base = self._due(needed, at_any_hour=at_any_hour)
             if base is None:
-                return
-            if not await self._before_removal(base + self._log.segments.segment_bytes):
-                self._requested_checks += at_any_hour
-                return
+                return needed > 0
+            following = base + self._log.segments.segment_bytes
+            if following > self._dispatched():
+                self._save_soon()
+                return False
+            if not await self._before_removal(following):
+                self._requested_checks += at_any_hour and is_regular
+                return True
             if self._flushed is not None:
                 await self._flushed()  # else a power loss could take both the copies and the file
             if not self._remove(base):
-                return
+                return True
+            self._forced.removed(excess, needed - (following - base), self._host.mono_ms())
             await self._pause(self._config.delete_commit_log_files_interval_ms / 1000)
             self.gauge.measure()
+        return False
 
-    def _due(self, *, at_any_hour: bool) -> int | None:
+    def _due(self, excess_bytes: int, *, at_any_hour: bool) -> int | None:
         """Start of the oldest file if it has expired."""
-        segments = self._log.segments
-        dispatched = self._dispatched()
-        oldest = segments.bases[:2]
-        if len(oldest) < 2 or oldest[1] > dispatched:
+        oldest = self._log.segments.bases[:2]
+        if len(oldest) < 2:
             return None
         now_ms = self._clock.now_ms(self._config.file_reserved_hours)
         # The last file never expires.
-        times, used_ratio = [self._mtime_ms(oldest[0]), now_ms], self.gauge.used_ratio
+        times = [self._mtime_ms(oldest[0]), now_ms]
+        at_any_hour |= self.gauge.use.free < self.gauge.limits.low
         hour = None if at_any_hour else self._hour_of(self._host.wall_ms())
-        due = self._rules.count_expired(times, now_ms, hour, used_ratio, vital_ratio=used_ratio)
+        due = self._rules.count_expired(times, now_ms, hour, excess_bytes)
         return oldest[0] if due else None
 
     def _file_time_ms(self, base: int) -> int:

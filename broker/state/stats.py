@@ -269,6 +269,7 @@ class StoreInfo:
         earliest_store_time_ms: store time of the oldest message, ms since 1970; -1 for none.
         dispatch_behind_bytes: committed bytes that are not in the queues yet.
         disk_used_ratio: used share of the log's file system, 0 to 1.
+        disk_state, disk_refusal: see `DiskGauge`.
         pending_sends: sends that wait for their commit.
         log_disk_bytes: size of the log's file system, and its free space.
     """
@@ -280,3 +281,5 @@ class StoreInfo:
     disk_used_ratio: float = 0.0
     pending_sends: int = 0
     log_disk_bytes: tuple[int, int] = (0, 0)
+    disk_state: str = ""
+    disk_refusal: str = ""

@@ -113,6 +113,16 @@ class BrokerStatus:
         return self.table.get(route.LEADER, "")
 
     @property
+    def disk_state(self) -> str:
+        """A `DiskState`."""
+        return self.table.get(route.DISK_STATE) or route.DiskState.by_default(self.disk_used or 0)
+
+    @property
+    def disk_refusal(self) -> str:
+        """The error that sends get because of the disk."""
+        return self.table.get(route.DISK_REFUSAL, "")
+
+    @property
     def is_own(self) -> bool:
         """Whether it is a broker of ledgermq."""
         return self.version.startswith("ledgermq")

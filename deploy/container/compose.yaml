@@ -29,6 +29,7 @@ x-broker: &broker
       groupAddress=${HOST_IP:-127.0.0.1}:10917
       groupAddressSocketDir=/home/rocketmq/run
       flushDiskType=SYNC_FLUSH
+      diskSpaceEnoughFreeBytes=6442450944
       enableDLegerCommitLog=true
       dLegerGroup=RaftNode00
       dLegerPeers=n0-127.0.0.1:10913;n1-127.0.0.1:10923;n2-127.0.0.1:10933

@@ -41,12 +41,20 @@ groups:
           description: "The nodes are overloaded, or their network loses packets."
 
       - alert: LedgermqDiskNearlyFull
-        expr: ledgermq_disk_used_ratio > 0.8
+        expr: ledgermq_disk_used_ratio > 0.8 unless on (instance) ledgermq_disk_state{state="fine"}
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: "A broker refuses messages when its disk is full. Lower fileReservedTime."
+          description: "A fuller disk loses its oldest messages, also unread ones. Enlarge it, or lower fileReservedTime."
+
+      - alert: LedgermqDiskFull
+        expr: ledgermq_disk_state{state="full"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses messages because of its disk"
+          description: "See the remedy: mqadmin doctor"
 
       - alert: LedgermqConsumersStuck
         expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{state="stuck"})

@@ -7,7 +7,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -20,7 +20,7 @@ from . import processes
 from .confs import conf_text
 from .errors import NotRunningError, TrialError
 from .layout import NAME_SERVER, PROXY, RELAY, Node, nodes_of
-from .name_server import Groups, NameServer, port_of
+from .name_server import Groups, NameServer, Server, port_of
 from .ports import check_ports, has_listener
 from .settings import Settings, environment_of_processes
 
@@ -118,6 +118,18 @@ class Cluster:
             raise TrialError(f"{group} has no leader among its running nodes.")
         return node
 
+    def disk_problem(self) -> str:
+        """Return why the disk takes no message, with the remedy; "" if it takes messages."""
+        for node in (node for node in self.running() if node.group):
+            with closing(Server(f"{self.settings.host}:{node.port}")) as broker:
+                if refusal := broker.disk_refusal():
+                    return (
+                        f"{node.name} takes no message: {refusal}.\nIts files are in"
+                        f" {self.settings.folder}. STORE_ROOT chooses another folder, and"
+                        " EXTRA_CONF sets a key."
+                    )
+        return ""
+
     def _groups(self) -> Groups | None:
         return self._name_server.groups()
 
@@ -142,8 +154,8 @@ class Cluster:
                 if not self._wait_registered(brokers, missing, START_TIMEOUT_S, _FOLLOWERS_S):
                     role = "leader" if self.settings.has_group else "master"
                     raise TrialError(
-                        f"No {role} within {START_TIMEOUT_S:.0f} s."
-                        f" Logs: {self.settings.folder}/logs\n{_UNDONE}"
+                        f"No {role} within {START_TIMEOUT_S:.0f} s. {self.disk_problem()}".rstrip()
+                        + f" Logs: {self.settings.folder}/logs\n{_UNDONE}"
                     )
 
     def restart(self, node: Node) -> bool:

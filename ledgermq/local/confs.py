@@ -9,6 +9,8 @@ from .layout import PROXY, RELAY, Node
 from .settings import Settings
 
 GROUP_CLUSTER = "RaftCluster"
+# A laptop's disk may be nearly full, and still have plenty of room.
+ENOUGH_FREE_BYTES = 6 << 30
 _PLAIN = """\
 flushDiskType=ASYNC_FLUSH
 deleteWhen=04
@@ -42,6 +44,7 @@ def conf_text(settings: Settings, node: Node) -> str:
         f"listenPort={node.port}\n"
         f"namesrvAddr={settings.name_server}\n"
         f"storePathRootDir={node.store}\n"
+        f"diskSpaceEnoughFreeBytes={ENOUGH_FREE_BYTES}\n"
         f"metricsExporterType=PROM\nmetricsPromExporterPort={node.metrics_port}\n"
         f"{_member(settings, node) if node.peers else _plain(node)}"
         + (f"{settings.extra_conf}\n" if settings.extra_conf else "")

@@ -15,7 +15,7 @@ def run() -> None:
     """Run the drill on a cluster of its own, and remove it.
 
     Raises:
-        TrialError: acknowledged messages are missing, or the cluster did not start.
+        TrialError: sends fail, acknowledged messages are missing, or the cluster did not start.
     """
     if (mode := describe_mode()) != "compiled":
         tell(f"This demo runs in {mode}.")

@@ -16,6 +16,7 @@ from .errors import TrialError
 _TOPIC = "Demo"
 _SENDERS = 32
 _SHOW_S = 0.25
+_RECOVERY_S = 10.0
 
 
 class Senders:
@@ -32,9 +33,16 @@ class Senders:
         self._last_s = 0.0
         self._latencies_s: list[float] = []
         self._numbers = count()
+        self._error = "none has ended"
 
     def start_watch(self) -> None:
-        """Start to measure the time without an acknowledgement."""
+        """Start to measure the time without an acknowledgement; call it before the fault.
+
+        Raises:
+            TrialError: no send has succeeded.
+        """
+        if not self.acknowledged:
+            raise TrialError(f"No send was acknowledged before the fault: {self._error}")
         self.longest_ms, self._last_s = 0, time.monotonic()
 
     async def median_ms(self, seconds: float) -> float:
@@ -46,8 +54,20 @@ class Senders:
         self._latencies_s.clear()
         await asyncio.sleep(seconds)
         if not self._latencies_s:
-            raise TrialError(f"No send was acknowledged for {seconds:.0f} s.")
+            raise TrialError(f"No send was acknowledged for {seconds:.0f} s: {self._error}")
         return statistics.median(self._latencies_s) * 1000
+
+    async def await_recovery(self) -> None:
+        """Wait until a send that starts after this call is acknowledged.
+
+        Raises:
+            TrialError: none is.
+        """
+        first, end_s = next(self._numbers), time.monotonic() + _RECOVERY_S
+        while max(self.acknowledged, default=0) <= first:
+            if time.monotonic() > end_s:
+                raise TrialError(f"No send was acknowledged after the fault: {self._error}")
+            await asyncio.sleep(_SHOW_S)
 
     async def send(self, producer: Producer) -> None:
         """Send until cancelled."""
@@ -55,8 +75,9 @@ class Senders:
             start_s = time.monotonic()
             try:
                 await producer.send(_TOPIC, str(number))
-            except ClientError:
-                continue  # not acknowledged
+            except ClientError as e:
+                self._error = str(e)
+                continue
             self.acknowledged.add(number)
             now_s = time.monotonic()
             self._latencies_s.append(now_s - start_s)
@@ -80,7 +101,7 @@ async def checked_load(name_servers: str) -> AsyncIterator[Senders]:
     """Send while the block runs; then read all messages, and print that none is lost.
 
     Raises:
-        TrialError: acknowledged messages are missing.
+        TrialError: sends did not resume, or acknowledged messages are missing.
     """
     senders = Senders()
     async with Producer("demo", name_servers) as producer:
@@ -88,6 +109,7 @@ async def checked_load(name_servers: str) -> AsyncIterator[Senders]:
         tasks.append(asyncio.create_task(senders.show()))
         try:
             yield senders
+            await senders.await_recovery()
         finally:
             await cancel_all(*tasks)
     sent = senders.acknowledged

@@ -10,7 +10,7 @@ from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import encryption
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials
-from ledgermq.remoting.bodies.route import ClusterInfo
+from ledgermq.remoting.bodies.route import DISK_REFUSAL, ClusterInfo, KVTable
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 
@@ -59,6 +59,13 @@ class Server:
             except (OSError, LedgerMQError):
                 self.close()
                 raise
+
+    def disk_refusal(self) -> str:
+        """Return why a broker's disk takes no message; "" if it does, or without an answer."""
+        with suppress(OSError, LedgerMQError):
+            reply = self.ask(request(RequestCode.GET_BROKER_RUNTIME_INFO))
+            return KVTable.decode(reply.body).table.get(DISK_REFUSAL, "")
+        return ""
 
     def speaks_http2(self) -> bool:
         """Return True if the server responds to the HTTP/2 connection preface."""

@@ -64,6 +64,7 @@ def run(cluster: Cluster, group: str, tell: Callable[[str], None]) -> None:
         with sync.Producer("slow-leader", cluster.settings.name_server) as producer:
             producer.send(group, b"drill")
             _drill(cluster, node, lambda: tell(_send_for_a_second(producer, group)), tell)
+            producer.send(group, b"drill")
     except ClientError as e:
         raise TrialError(f"The drill cannot send to {group}: {e}") from e
 
@@ -93,13 +94,14 @@ def _drill(
 def _send_for_a_second(producer: sync.Producer, topic: str) -> str:
     """Send one message after the other; return a line with their number and latency."""
     times_ms: list[float] = []
-    failed, end_s = 0, time.monotonic() + 1
+    failed, error, end_s = 0, "", time.monotonic() + 1
     while not times_ms or time.monotonic() < end_s:
         begun_s = time.monotonic()
         try:
             producer.send(topic, b"drill")
-        except ClientError:
-            failed += 1
+        except ClientError as e:
+            failed, error = failed + 1, f" ({e})"
         times_ms.append((time.monotonic() - begun_s) * 1000)
         time.sleep(_SEND_PAUSE_S)
-    return f"  {len(times_ms):3} sends, {failed} failed, mean {statistics.fmean(times_ms):6.1f} ms"
+    mean_ms = statistics.fmean(times_ms)
+    return f"  {len(times_ms):3} sends, {failed} failed, mean {mean_ms:6.1f} ms{error}"

@@ -19,6 +19,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import decode_records, pack_host
 from tests.sim.world import Loss, Machine, Process, ProcessGone, S, World
+from tests.support.disks import disk_at
 
 from .standalone_truth import QUEUES, Broken, Sent, Topic
 
@@ -201,7 +202,7 @@ class StandaloneWorld:
             on_stop=self._stopped,
         )
         self.master = StandaloneEngine(
-            self.config, events, process.host(), disk_used_ratio=lambda: self._used_ratio
+            self.config, events, process.host(), read_disks=lambda: disk_at(self._used_ratio)
         )
         process.disk.close(process.disk.open(ROOT / "abort", create=True))
         process.spawn(self._work(process, self.master, to_look))

@@ -22,6 +22,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.group.exports import Exports
 from ledgermq.broker.group.node import Node
+from ledgermq.local.confs import ENOUGH_FREE_BYTES
 from ledgermq.namesrv.app import NamesrvApp
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.namesrv.route_table import RouteTable
@@ -80,6 +81,7 @@ def broker_config(folder: Path, peers: dict[str, tuple[str, int]], me: str, **mo
         "dleger_group": GROUP,
         "dleger_peers": peers,
         "dleger_self_id": me,
+        "disk_space_enough_free_bytes": ENOUGH_FREE_BYTES,
         **FAST,
         **more,
     }
@@ -297,7 +299,7 @@ async def crash(app: BrokerApp) -> None:
     tasks = [
         *app.registrar._tasks.values(),
         service_of(app, Exports)._task,
-        app.replica._retaining,
+        *app.replica._retaining,
         app.engine.index._task if app.engine.index else None,
         dispatcher._task,
         dispatcher._flush_task,

@@ -24,6 +24,7 @@ from typing import Any, Protocol, Self
 
 import msgspec
 
+from ledgermq.local.confs import ENOUGH_FREE_BYTES
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import find_credentials
 from ledgermq.remoting.codes import RequestCode
@@ -374,6 +375,7 @@ class Cluster:
             values["listenPort"] = str(node.port)
             values |= {k: v for k, v in self._extra_conf.items() if k == "aclEnable"}
         else:
+            values["diskSpaceEnoughFreeBytes"] = str(ENOUGH_FREE_BYTES)
             values |= self._broker_values(node) | self._extra_conf
         node.conf.write_text("".join(f"{k} = {v}\n" for k, v in values.items()), "utf-8")
 

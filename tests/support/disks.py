@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ledgermq.broker.log.disk_limits import DiskUse
 from ledgermq.dledger.disk import OsDisk, gather_cached
 
 # Calls that change what is on the disk.
@@ -29,6 +30,12 @@ def fresh_folder() -> Iterator[Path]:
     memory = Path("/dev/shm")
     with tempfile.TemporaryDirectory(dir=memory if os.access(memory, os.W_OK) else None) as name:
         yield Path(name)
+
+
+def disk_at(used_ratio: float, size: int = 1_000_000_000) -> list[DiskUse]:
+    """A result of `read_disks`."""
+    used = round(used_ratio * size)
+    return [DiskUse(used, size - used)]
 
 
 class PowerCut(BaseException):

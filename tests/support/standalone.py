@@ -23,6 +23,7 @@ from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.broker.state.table_file import TableFile
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.host import Host
+from ledgermq.local.confs import ENOUGH_FREE_BYTES
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -48,6 +49,7 @@ def standalone_config(folder: Path, **more: Any) -> BrokerConfig:
         "broker_name": "broker-a",
         "broker_ip1": HOST,
         "store_path_root_dir": folder,
+        "disk_space_enough_free_bytes": ENOUGH_FREE_BYTES,
         **SMALL,
         **more,
     }
@@ -252,7 +254,7 @@ async def kill_master(master: StandaloneEngine) -> None:
     tasks = [
         *(task for save in saves for task in (save._running, save._next)),
         master._keeping,
-        master._retention._task,
+        *master._retention._tasks,
         master.index._task if master.index else None,
         dispatcher._task,
         *master._trimming,

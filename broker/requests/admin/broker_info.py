@@ -10,13 +10,21 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.group.engine import GroupEngine
+from ledgermq.broker.log.disk_gauge import disk_size
+from ledgermq.broker.log.disk_limits import bytes_text
 from ledgermq.broker.log.engine import Engine
-from ledgermq.broker.log.retention_rules import disk_size, disk_used_ratio
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.stats import StoreInfo
 from ledgermq.remoting.bodies.registration import DataVersion
-from ledgermq.remoting.bodies.route import ARCHIVE_ACCESS_PROBLEM, SPLIT_KEYS, UNDELIVERED, KVTable
+from ledgermq.remoting.bodies.route import (
+    ARCHIVE_ACCESS_PROBLEM,
+    DISK_REFUSAL,
+    DISK_STATE,
+    SPLIT_KEYS,
+    UNDELIVERED,
+    KVTable,
+)
 from ledgermq.remoting.bodies.stats import BrokerStatsData, BrokerStatsItem
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import VERSION, RemotingCommand, response
@@ -80,12 +88,15 @@ async def read_store_info(config: BrokerConfig, engine: Engine) -> StoreInfo:
             first_ms = await engine.first_store_ms()
     except (LedgerMQError, OSError):  # reported when messages are read from there
         first_ms = None
+    engine.gauge.measure()
     return StoreInfo(
         min_physical_offset=engine.begin_pos,
         max_physical_offset=engine.end_pos,
         earliest_store_time_ms=-1 if first_ms is None else first_ms,
         dispatch_behind_bytes=max(0, engine.end_pos - engine.dispatched_pos),
-        disk_used_ratio=disk_used_ratio(*config.folders_on_disk),
+        disk_used_ratio=engine.gauge.use.ratio,
+        disk_state=engine.gauge.state,
+        disk_refusal=engine.gauge.refusal() or "",
         pending_sends=engine.node.pending_count,
         log_disk_bytes=disk_size(config.folders_on_disk[1]),
     )
@@ -177,28 +188,20 @@ def _broker_items(broker: RequestContext) -> dict[str, str]:
 
 
 def _store_items(broker: RequestContext, info: StoreInfo) -> dict[str, str]:
-    total, free = map(_bytes_text, info.log_disk_bytes)
+    total, free = map(bytes_text, info.log_disk_bytes)
     return {
         "commitLogDirCapacity": f"Total : {total}, Free : {free}.",
         "commitLogDiskRatio": f"{info.disk_used_ratio:.4f}",
         "commitLogMaxOffset": str(info.max_physical_offset),
         "commitLogMinOffset": str(info.min_physical_offset),
         "consumeQueueDiskRatio": f"{info.disk_used_ratio:.4f}",
+        DISK_STATE: info.disk_state,
+        DISK_REFUSAL: info.disk_refusal,
         "dispatchBehindBytes": str(info.dispatch_behind_bytes),
         "earliestMessageTimeStamp": str(info.earliest_store_time_ms),
         "sendThreadPoolQueueCapacity": str(broker.config.send_queue_capacity),
         "sendThreadPoolQueueSize": str(info.pending_sends),
     }
-
-
-def _bytes_text(count: int) -> str:
-    """Format a size as upstream does: 512 B, 1.5 GiB."""
-    size, units = float(count), ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"]
-    if count < 1024:
-        return f"{count} B"
-    while size >= 1024 and units:
-        size, unit = size / 1024, units.pop(0)
-    return f"{size:.1f} {unit}"
 
 
 def _duration(seconds: int) -> str:

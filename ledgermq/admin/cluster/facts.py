@@ -7,6 +7,7 @@ from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.route import DISK_STATE
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +72,8 @@ class Broker:
     @property
     def is_full(self) -> bool:
         """Whether a ledgermq broker rejects sends because its disk is full."""
+        if DISK_STATE in self.status.table:
+            return bool(self.status.disk_refusal)
         limit = float(self.config.get("diskSpaceWarningLevelRatio", 100)) / 100
         return self.is_own and (self.status.disk_used or 0) > limit
 

@@ -35,6 +35,7 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.remoting.bodies.health import GroupReport, State
+from ledgermq.remoting.bodies.route import DiskState
 
 from .consumer_health import troubled_groups
 
@@ -45,7 +46,7 @@ TONES: Mapping[str, Tone] = {
     CANDIDATE: "warn",
     OUTSIDE: "warn",
 }
-_FULL, _NEARLY_FULL = 0.85, 0.75
+_DISK_TONES: dict[str, Tone] = {DiskState.FINE: "good", DiskState.NEARLY_FULL: "warn"}
 # The longest wait for the leaders' reports about consumer groups.
 _REPORTS_S = 2.0
 _SHOWN_GROUPS = 10
@@ -140,7 +141,7 @@ def _notices(ask: Ask, running: list[Broker]) -> list[Notice]:
             found.append(Notice(missing))
         reasons = broker.info.slow.values()
         found += [Notice(ask.t("slow_node", group=broker.group, reason=text)) for text in reasons]
-        if (broker.info.disk_used or 0) > _FULL:
+        if broker.info.disk_state not in _DISK_TONES:
             found.append(Notice(ask.t("full_disk", group=broker.group, node=broker.node), "bad"))
         if problem := broker.info.archive.problem:
             found.append(Notice(ask.t("archive_problem", group=broker.group, problem=problem)))
@@ -175,8 +176,7 @@ def _row(ask: Ask, broker: Broker) -> list[object]:
 
 
 def _disk(broker: Broker) -> Share:
-    used = broker.info.disk_used or 0.0
-    return Share(used, "bad" if used > _FULL else "warn" if used > _NEARLY_FULL else "good")
+    return Share(broker.info.disk_used or 0.0, _DISK_TONES.get(broker.info.disk_state, "bad"))
 
 
 # --- one broker -----------------------------------------------------------------------------------

@@ -221,7 +221,7 @@ class Nemesis:
     def _wait(self, done: Callable[[], bool], failure: str) -> None:
         """Wait for something, at most until `halt`; else raise a TrialError."""
         if not wait_for(lambda: done() or self.halt.is_set() or None, RECOVERY_S):
-            raise TrialError(f"{failure} within {RECOVERY_S} s")
+            raise TrialError(self._record.with_send_error(f"{failure} within {RECOVERY_S} s"))
 
     def _check_ends(self, *, may_end: bool) -> None:
         """Start stopped brokers again; only a disk fault may stop one."""

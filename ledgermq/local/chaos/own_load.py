@@ -40,20 +40,27 @@ async def _run(ended: Path) -> int:
         f"The consumer got {len(sent & received):,} of {len(sent):,} acknowledged messages."
         f" Failed sends: {failed:,}.\n"
     )
-    return int(not sent or not sent <= received)
+    return int(not sent <= received)
 
 
 async def _send(ended: Path) -> tuple[set[int], int]:
-    """Return the acknowledged numbers, and how many sends have failed."""
-    sent: set[int] = set()
-    number = 0
+    """Return the acknowledged numbers, and how many sends have failed.
+
+    Raises:
+        ClientError: the send before the faults has failed, or the one after them.
+    """
+    sent, number = {1}, 1
     async with Producer("drill") as producer:
+        await producer.send(_TOPIC, str(number))
         while not await asyncio.to_thread(ended.exists):
             number += 1
             with suppress(ClientError):
                 await producer.send(_TOPIC, str(number))
                 sent.add(number)
             await asyncio.sleep(_PAUSE_S)
+        number += 1
+        await producer.send(_TOPIC, str(number))
+        sent.add(number)
     return sent, number - len(sent)
 
 
@@ -62,5 +69,7 @@ if __name__ == "__main__":
     logging.getLogger("ledgermq").setLevel(logging.ERROR)
     try:
         sys.exit(asyncio.run(_run(Path(os.environ["LEDGERMQ_CHAOS_FOLDER"], FAULTS_ENDED))))
+    except ClientError as e:
+        sys.exit(f"The load has failed without any fault in effect: {e}")
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)

@@ -7,10 +7,12 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import count, islice
 
 from ledgermq import ClientError, sync
+from ledgermq.local.cluster import wait_for
+from ledgermq.local.errors import TrialError
 from ledgermq.remoting.message.ids import parse_offset_msg_id
 
 from .calls import Call, CallLog, key_order_in_log, own_record
@@ -23,11 +25,16 @@ _KEY = "probe"
 _MAX_CALLS = 100_000
 _MAX_VIOLATIONS = 5
 _READ_TIMEOUT_S = 10.0
+_FIRST_SEND_S = 15.0
 
 
 @contextmanager
 def probing(field: Field, record: RunRecord, pause_s: float) -> Iterator[list[Call]]:
-    """Record the acknowledgements and the leaders while the block runs; yield the calls."""
+    """Record the acknowledgements and the leaders while the block runs; yield the calls.
+
+    Raises:
+        TrialError: the group acknowledges no send, even before the block.
+    """
     names = {node.port: node.name for node in field.brokers}
     calls: list[Call] = []
     ended = threading.Event()
@@ -39,8 +46,12 @@ def probing(field: Field, record: RunRecord, pause_s: float) -> Iterator[list[Ca
                     return
                 # Two calls have each body, and a broker must not take the second for a retry.
                 body, position = f"probe {number // 2}", None
-                with suppress(ClientError):
+                try:
                     sent = producer.send(PROBE_TOPIC, body, key=_KEY)
+                except ClientError as e:
+                    record.send_error = str(e)
+                else:
+                    record.send_error = ""
                     record.answers_ns.append(time.monotonic_ns())
                     _, port, position = parse_offset_msg_id(sent.offset_msg_id)
                     record.note_leader(names[port], time.monotonic_ns())
@@ -50,6 +61,10 @@ def probing(field: Field, record: RunRecord, pause_s: float) -> Iterator[list[Ca
     with ThreadPoolExecutor(1) as thread:
         done = thread.submit(probe)
         try:
+            if not wait_for(lambda: record.answers_ns or done.done() or None, _FIRST_SEND_S):
+                raise TrialError(
+                    record.with_send_error("No send was acknowledged before any fault")
+                )
             yield calls
         finally:
             ended.set()

@@ -231,9 +231,8 @@ def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
         if not faults.exception():
             if wait_for(lambda: len(record.answers_ns) >= enough or None, RECOVERY_S):
                 return ""
-            record.violations.append(
-                f"the group: No sends after the last fault within {RECOVERY_S} s"
-            )
+            text = f"the group: No sends after the last fault within {RECOVERY_S} s"
+            record.violations.append(record.with_send_error(text))
     except KeyboardInterrupt:
         if record.program and record.program.is_service:  # its check has not run
             record.program.exit_code, record.program.was_stopped = INTERRUPTED, False

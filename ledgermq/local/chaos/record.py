@@ -303,6 +303,7 @@ class RunRecord:
         again: the command that repeats the same faults.
         program: the user's program that ran meanwhile.
         shift_ns: see `clock_shift_ns`.
+        send_error: the error of the last send; "" if it was acknowledged.
     """
 
     seed: int
@@ -320,6 +321,11 @@ class RunRecord:
     again: str = ""
     program: ProgramRecord | None = None
     shift_ns: int = field(default_factory=clock_shift_ns)
+    send_error: str = ""
+
+    def with_send_error(self, text: str) -> str:
+        """Add the error of the sends to a text, if they fail."""
+        return f"{text}; sends fail: {self.send_error}" if self.send_error else text
 
     def note_leader(self, node: str, at_ns: int) -> None:
         """Note which node leads at this time."""

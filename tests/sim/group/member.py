@@ -17,6 +17,7 @@ from ledgermq.dledger.ids import NONE, NodeId, Standing
 from tests.sim.invariants import ViolationError
 from tests.sim.world import Machine, Process, ProcessGone
 from tests.sim.world.inode import PAGE
+from tests.support.disks import disk_at
 
 from .broker import SimBroker
 from .knowledge import Witness
@@ -189,7 +190,7 @@ class Member:
             self.config,
             self._events(),
             host,
-            disk_used_ratio=self.measure_disk,
+            read_disks=lambda: disk_at(self.measure_disk()),
             **self._flags,
         )
         self.delivery = DeliveryServices(self.config, replica, lambda *_: False, host.mono_ms)

@@ -245,8 +245,8 @@ class Watch:
     def _wrap_retention(self) -> None:
         real, removes = self._retention._append, self._guarded(self._listener.removes)
 
-        def append(index: int) -> None:
+        async def append(index: int) -> None:
             removes(self._w.name, index)
-            real(index)
+            await real(index)
 
         self._retention._append = append

@@ -6,7 +6,7 @@ import pytest
 
 from ledgermq import local, trial
 from ledgermq.local.cluster import Cluster
-from ledgermq.local.confs import conf_text, copy_shipped
+from ledgermq.local.confs import ENOUGH_FREE_BYTES, conf_text, copy_shipped
 from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.layout import find_node, nodes_of
 from ledgermq.local.ports import release_block
@@ -22,8 +22,9 @@ MEMBERS = ("n0", "n1", "n2")
 def keys(text: str) -> dict[str, str]:
     lines = (line for line in text.splitlines() if line and not line.startswith("#"))
     found = dict(line.split("=", 1) for line in lines)
-    # Only clusters for a trial serve figures for Prometheus without being asked to.
-    return {key: value for key, value in found.items() if not key.startswith("metrics")}
+    # Only clusters for a trial serve figures for Prometheus, and go by free bytes, by default.
+    own = "metrics", "diskSpaceEnoughFreeBytes"
+    return {key: value for key, value in found.items() if not key.startswith(own)}
 
 
 def written(name: str, **env: object) -> dict[str, str]:
@@ -212,3 +213,9 @@ def test_leader_is_a_node_of_this_cluster(tmp_path: Path, monkeypatch: pytest.Mo
     assert cluster.broker_ids() == {"n1": 2}
     groups["RaftNode00"][0] = "127.0.0.1:30931"
     assert cluster.leader() == cluster.nodes[3]
+
+
+def test_local_clusters_and_compose_go_by_free_bytes() -> None:
+    settings, line = from_environment({}), f"diskSpaceEnoughFreeBytes={ENOUGH_FREE_BYTES}\n"
+    assert line in conf_text(settings, find_node(settings, "n0"))
+    assert line in (sh.ROOT / "deploy/container/compose.yaml").read_text()

@@ -33,6 +33,7 @@ from tests.integration.broker.store_tools.test_export_store import java_queues
 from tests.support import until
 from tests.support.access import APP, signed, write_rules
 from tests.support.brokers import Brokers
+from tests.support.disks import disk_at
 from tests.support.requests import pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker, standalone_config
 from tests.support.users import (
@@ -425,7 +426,7 @@ async def test_master_keeps_users_in_a_private_file(tmp_path: Path) -> None:
 async def test_user_is_disabled_and_deleted_while_a_full_disk_refuses_sends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ledgermq.broker.app.disk_used_ratio", lambda *_folders: 0.99)
+    monkeypatch.setattr("ledgermq.broker.app.read_disks", lambda *_folders: disk_at(0.99))
     async with Brokers(tmp_path, clean_resource_interval_ms=10, **WITH_USERS) as group:
         await set_up(group)
         leader = await group.leader()

@@ -10,6 +10,7 @@ from ledgermq.broker.app import BrokerApp
 from tests.support import until
 from tests.support.archives import ARCHIVED, uploaded, using
 from tests.support.brokers import Brokers
+from tests.support.disks import disk_at
 from tests.support.memory_store import MemoryStore
 from tests.support.requests import send_request
 
@@ -23,9 +24,9 @@ class Disk:
 
     used_ratio, measured = 0.5, 0
 
-    def measure(self, *_folders: Path) -> float:
+    def measure(self, *_folders: Path) -> list:
         self.measured += 1
-        return self.used_ratio
+        return disk_at(self.used_ratio)
 
     async def some_checks(self) -> None:
         wanted = self.measured + 10
@@ -35,7 +36,7 @@ class Disk:
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     made = Disk()
-    monkeypatch.setattr(broker_app, "disk_used_ratio", made.measure)
+    monkeypatch.setattr(broker_app, "read_disks", made.measure)
     return made
 
 

@@ -13,7 +13,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import downloads, lookup, sorting
 from ledgermq.broker.archive.format import decode_directory
 from ledgermq.broker.archive.generations import ArchiveReader
-from ledgermq.broker.log.retention_rules import RetentionRules
+from ledgermq.broker.log.disk_gauge import DiskGauge
 from ledgermq.broker.store_tools.archive_restore import restore_from_archive
 from ledgermq.broker.store_tools.import_store import import_java_store
 from ledgermq.remoting.bodies.stats import ConsumeStats, TopicStatsTable
@@ -316,7 +316,7 @@ async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path) 
         group.store.denied = {"put"}
         await group.fill("T", 3)
         end_pos = await group.complete_file()
-        with patch.object(RetentionRules, "is_forced", return_value=True):  # as on a full disk
+        with patch.object(DiskGauge, "excess", 1 << 30):  # as on a full disk
             await group.removed(end_pos)
         group.store.denied = set()
         await group.fill("T", 4)

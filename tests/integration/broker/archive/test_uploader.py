@@ -113,7 +113,7 @@ async def test_archive_starts_on_a_store_that_has_dropped_files(
         await fill(group, 50)
         app = await group.leader()
         pos, index = app.log.ledger.segment_begins()[1]
-        app.replica.node.forget_before(index)
+        await app.replica.node.forget_before(index)
         await until(lambda: app.log.begin.index == index)
         await group.stop()
     async with Brokers(tmp_path, **ARCHIVED) as group:
@@ -232,7 +232,7 @@ async def test_only_disable_stops_the_archive_and_the_gap_is_recorded(
         app = await group.leader()
         await until(lambda: app.metadata.archive and app.metadata.archive.is_stopped)
         _, index = app.log.ledger.segment_begins()[-1]
-        app.replica.node.forget_before(index)
+        await app.replica.node.forget_before(index)
         await until(lambda: app.log.begin.index == index)
         await group.stop()
     async with restarted() as group:

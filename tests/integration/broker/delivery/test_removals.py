@@ -14,6 +14,7 @@ from ledgermq.broker.delivery.removals import Removals
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
+from tests.support.disks import disk_at
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 
@@ -33,7 +34,7 @@ SETTINGS = {
 
 
 def set_disk(app: BrokerApp, used_ratio: float) -> None:
-    app.engine.gauge._look = lambda: used_ratio
+    app.engine.gauge._read = lambda: disk_at(used_ratio)
     app.engine.gauge.measure()
 
 
@@ -54,7 +55,7 @@ async def test_copies_never_take_the_room_of_more_than_one_file(tmp_path: Path, 
             sizes.append(engine.end_pos - engine.begin_pos)
             return 0.88 * sizes[-1] / backlog
 
-        engine.gauge._look = used_ratio
+        engine.gauge._read = lambda: disk_at(used_ratio())
         await until(lambda: engine.begin_pos >= 2 * FILE_BYTES, what="two removals")
         set_disk(app, 0.1)
         assert backlog < max(sizes) < backlog + 1.5 * FILE_BYTES
@@ -75,7 +76,7 @@ async def test_file_stays_on_a_full_disk_until_consumers_have_read_it(
         for _ in range(3):
             await broker.send("Other", bytes(40_000))
         set_disk(app, 0.99)
-        await until(lambda: "more than 98% full" in caplog.text, what="the warning")
+        await until(lambda: "has less than 19.1 MiB free" in caplog.text, what="the warning")
         assert app.engine.begin_pos == 0
 
         async def ask(command: Any) -> Any:

@@ -8,6 +8,7 @@ import pytest
 from ledgermq.dledger.errors import DiskFullError
 from tests.support import until
 from tests.support.brokers import Brokers
+from tests.support.disks import disk_at
 
 
 def failing(error: Exception, calls: list[int]) -> Any:
@@ -53,8 +54,10 @@ async def test_a_node_tells_the_group_how_full_its_disk_is(
         follower = (await group.followers())[0]
         for app in group.apps.values():
             used_ratio = 0.853 if app is follower else 0.2
-            monkeypatch.setattr(app.replica._retention.gauge, "_look", lambda r=used_ratio: r)
+            monkeypatch.setattr(
+                app.replica._retention.gauge, "_read", lambda r=used_ratio: disk_at(r)
+            )
         gauge = leader.replica._retention.gauge
-        await until(lambda: gauge.used_ratio == 0.2, what="a look at the leader's own disk")
+        await until(lambda: gauge.use.ratio == 0.2, what="a look at the leader's own disk")
         await until(lambda: leader.log.disk_percents()[0] == 86, what="the follower's disk")
-        assert (gauge.used_ratio, gauge.is_full) == (0.2, False)
+        assert (gauge.use.ratio, gauge.is_full) == (0.2, False)

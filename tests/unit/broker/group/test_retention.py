@@ -1,6 +1,7 @@
 """Retention of a group: the leader decides from the log, and from the disks of its nodes."""
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock, patch
 
@@ -12,7 +13,8 @@ from ledgermq.broker.log.retention_rules import REQUESTED_CHECKS
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.log import LogBegin
-from tests.unit.broker.group.replicas import FIRST_MS, FakeLog, fill
+from tests.support.disks import disk_at
+from tests.unit.broker.group.replicas import FIRST_MS, SEGMENT_BYTES, FakeLog, fill
 
 HOUR_MS = 3_600_000
 MAX_FILES = 10
@@ -21,6 +23,7 @@ MAX_FILES = 10
 class Group:
     def __init__(self, folder: Path) -> None:
         self.log = FakeLog(folder)
+        self.log.is_leader, self.log.members = True, SimpleNamespace(now=["n0"])
         self.metadata = Metadata()
         self.asked: list[int] = []
         self.hour = 4
@@ -31,14 +34,22 @@ class Group:
         self.applied = -1
         self.retention = Retention(
             cast(Any, self.log),
-            BrokerConfig(file_reserved_hours=100, delete_file_batch_max=MAX_FILES),
+            BrokerConfig(
+                file_reserved_hours=100,
+                delete_file_batch_max=MAX_FILES,
+                mapped_file_size_commit_log=SEGMENT_BYTES,
+            ),
             metadata=self.metadata,
             applied=lambda: self.applied,
-            disk_used_ratio=lambda: self.used_ratio,
-            append=self.asked.append,
+            read_disks=lambda: disk_at(self.used_ratio, 100 * SEGMENT_BYTES),
+            append=self._append,
             record_gap=AsyncMock(),
             hour_of=lambda _: self.hour,
         )
+
+    async def _append(self, index: int) -> None:
+        self.asked.append(index)
+        self.metadata.apply(100 + len(self.asked), 1, encode_op(LogBegin(index)))
 
     def pass_time(self, ms: int) -> None:
         self.now_ms += ms
@@ -58,7 +69,6 @@ async def test_leader_moves_begin_by_retention_rules(group: Group) -> None:
     assert 3 < len(firsts) < MAX_FILES
     await group.retention.check()
     assert group.asked == [firsts[-1]]
-    group.metadata.apply(100, 1, encode_op(LogBegin(firsts[-1])))
     await group.retention.check()
     assert len(group.asked) == 1  # decided, and on its way
 
@@ -73,18 +83,26 @@ async def test_begin_stays_when_nothing_expired(group: Group, why: str) -> None:
     assert group.asked == []
 
 
-async def test_a_nearly_full_disk_costs_young_messages(group: Group) -> None:
+@pytest.mark.parametrize(
+    ("used_ratio", "members", "files"), [(0.851, 1, 1), (0.875, 1, 3), (0.875, 3, 1)]
+)
+async def test_a_nearly_full_disk_costs_only_the_young_files_that_it_needs(
+    group: Group, used_ratio: float, members: int, files: int
+) -> None:
     firsts = [first for _, first in group.log.ledger.segment_begins()]
-    group.now_ms, group.hour, group.used_ratio = FIRST_MS, 3, 0.86
-    await group.retention.check()
-    assert group.asked == [firsts[-1]]
-    assert not group.retention.gauge.is_full
-    # The removal is requested once, however long it takes.
-    group.metadata.apply(100, 1, encode_op(LogBegin(firsts[-1])))
-    group.used_ratio = 0.91
+    group.now_ms, group.hour, group.used_ratio = FIRST_MS, 3, used_ratio
+    group.log.members.now *= members
+    for _ in range(3):  # it is requested once, however long it takes
+        await group.retention.check()
+        group.pass_time(60_000)
+    assert group.asked == [firsts[files]]
+
+
+async def test_a_new_leader_waits_for_the_removal_of_the_last_one(group: Group) -> None:
+    await group._append(group.log.ledger.segment_begins()[1][1])
+    group.now_ms, group.used_ratio = FIRST_MS, 0.851
     await group.retention.check()
     assert len(group.asked) == 1
-    assert group.retention.gauge.is_full
 
 
 async def test_a_follower_whose_disk_fills_up_costs_old_messages_at_any_hour(group: Group) -> None:
@@ -109,20 +127,12 @@ async def test_full_disk_of_a_needed_node_removes_young_messages(group: Group) -
     firsts = [first for _, first in group.log.ledger.segment_begins()]
     group.now_ms, group.log.needed_percent = FIRST_MS, 86
     await group.retention.check()
-    assert group.asked == [firsts[-1]]
-
-
-async def test_follower_disks_count_again_after_new_reports(group: Group) -> None:
-    """Their last figure is from before the removal: a second one would cost more than must be."""
-    group.now_ms, group.log.needed_percent = FIRST_MS, 86
     await group.retention.check()
-    fill(group.log, 100)
+    assert group.asked == [firsts[1]]
+    fill(group.log, 100)  # a fast writer need not wait for a new report
     group.applied = group.log.end_index
     await group.retention.check()
-    assert len(group.asked) == 1
-    group.pass_time(30_000)
-    await group.retention.check()
-    assert len(group.asked) == 2
+    assert group.asked == firsts[1:3]
 
 
 async def test_sends_are_refused_for_the_own_disk_only(group: Group) -> None:
@@ -143,9 +153,9 @@ def test_every_node_tells_its_log_how_full_its_disk_is(
 ) -> None:
     """Rounded up: above a limit here is above it there. 100: it takes no messages."""
     group.used_ratio = used_ratio
-    group.retention.measure()
+    group.retention.gauge.measure()
     assert group.log.own_percent == percent
-    assert group.retention.gauge.used_ratio == used_ratio
+    assert group.retention.gauge.use.ratio == pytest.approx(used_ratio, abs=1e-4)
 
 
 async def test_after_a_clock_that_was_ahead_messages_still_expire(group: Group) -> None:

@@ -1,6 +1,5 @@
-"""Rules of retention: age, hour and disk; the clock and the disk gauge; their keys."""
+"""Rules of retention: age, hour and disk; the clock; their keys."""
 
-import shutil
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -11,9 +10,7 @@ from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.load import BrokerConfig, load_config
 from ledgermq.broker.log.retention_rules import (
     AgeClock,
-    DiskGauge,
     RetentionRules,
-    disk_used_ratio,
     local_hour,
 )
 
@@ -22,18 +19,15 @@ NOW_MS = 1_000 * HOUR_MS
 RULES = RetentionRules(
     reserved_hours=72,
     delete_when=(4,),
-    max_used_ratio=0.75,
-    force_ratio=0.85,
-    force_enable=True,
-    full_ratio=0.9,
+    file_bytes=1 << 30,
     max_files=10,
 )
 
 
-def going(ages_h: list[float], *, hour: int = 4, used_ratio: float = 0.1, **rules: Any) -> int:
-    """How many files of these ages in hours go."""
+def going(ages_h: list[float], *, hour: int = 4, excess: float = 0, **rules: Any) -> int:
+    """How many files of these ages in hours go; `excess` is in files."""
     times = [NOW_MS - int(age * HOUR_MS) for age in ages_h]
-    return replace(RULES, **rules).count_expired(times, NOW_MS, hour, used_ratio, used_ratio)
+    return replace(RULES, **rules).count_expired(times, NOW_MS, hour, int(excess * 2**30))
 
 
 @pytest.mark.parametrize(
@@ -59,10 +53,8 @@ def test_files_expire_by_age(ages_h: list[float], expected: int) -> None:
     [
         pytest.param({"hour": 5}, False, id="another hour"),
         pytest.param({"hour": 16, "delete_when": (4, 16)}, True, id="one of the hours"),
-        pytest.param({"hour": 5, "used_ratio": 0.76}, True, id="the disk is full"),
-        pytest.param({"hour": 5, "used_ratio": 0.75}, False, id="the disk is not"),
         pytest.param({"delete_when": ()}, False, id="no hour at all"),
-        pytest.param({"hour": None}, True, id="an operator asked for it"),
+        pytest.param({"hour": None}, True, id="an operator asked for it, or a full disk"),
     ],
 )
 def test_expired_files_are_removed_at_certain_hours_or_on_a_full_disk(
@@ -74,15 +66,13 @@ def test_expired_files_are_removed_at_certain_hours_or_on_a_full_disk(
 @pytest.mark.parametrize(
     ("ages_h", "more", "expected"),
     [
-        pytest.param([1, 1, 0], {"used_ratio": 0.85}, 0, id="not yet"),
-        pytest.param([1, 1, 0], {"used_ratio": 0.86}, 2, id="young ones too"),
-        pytest.param([1, 1, 0], {"used_ratio": 0.86, "hour": 5}, 2, id="at any hour"),
-        pytest.param([1, 1, 0], {"used_ratio": 0.99, "force_enable": False}, 0, id="forbidden"),
-        pytest.param([99, 1, 0], {"used_ratio": 0.99, "force_enable": False}, 1, id="old ones"),
-        pytest.param([1] * 30, {"used_ratio": 0.86}, 10, id="a few at a time"),
-        pytest.param([1] * 30, {"used_ratio": 0.86, "max_files": 3}, 3, id="fewer"),
-        pytest.param([1], {"used_ratio": 0.99}, 0, id="never the last"),
-        pytest.param([], {"used_ratio": 0.99}, 0, id="no file"),
+        pytest.param([1, 1, 0], {"excess": 0.01}, 1, id="young ones too"),
+        pytest.param([1] * 30, {"excess": 2.1, "hour": 5}, 3, id="at any hour"),
+        pytest.param([99, 99, 1, 0], {"excess": 1}, 2, id="old ones count"),
+        pytest.param([1] * 30, {"excess": 20}, 10, id="a few at a time"),
+        pytest.param([1] * 30, {"excess": 20, "max_files": 3}, 3, id="fewer"),
+        pytest.param([1], {"excess": 1}, 0, id="never the last"),
+        pytest.param([], {"excess": 1}, 0, id="no file"),
     ],
 )
 def test_a_nearly_full_disk(ages_h: list[float], more: dict[str, Any], expected: int) -> None:
@@ -126,55 +116,6 @@ def test_files_do_not_age_by_a_step_of_the_clock(
     assert clock.now_ms(72) - first_ms == age_h * HOUR_MS
 
 
-# --- how full ---------------------------------------------------------------------------------
-
-
-def test_writes_are_refused_above_a_level_and_taken_again_below(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    used = [0.9, 0.91, 0.99, 0.9, 0.5]
-    gauge = DiskGauge(lambda: used.pop(0), 0.9)
-    assert not gauge.is_full
-    found = []
-    while used:
-        gauge.measure()
-        found.append(gauge.is_full)
-        if gauge.used_ratio == 0.91:
-            assert "disk is 91.0% full" in gauge.refusal()
-            assert "above 90% (diskSpaceWarningLevelRatio)" in gauge.refusal()
-    assert found == [False, True, True, False, False]
-    assert [r.levelname for r in caplog.records] == ["ERROR", "WARNING"]
-
-
-def test_failed_measurement_keeps_last_value() -> None:
-    answers: list[float | OSError] = [0.95, OSError("no answer")]
-
-    def look() -> float:
-        answer = answers.pop(0)
-        if isinstance(answer, OSError):
-            raise answer
-        return answer
-
-    gauge = DiskGauge(look, 0.9)
-    assert (gauge.measure(), gauge.measure()) == (0.95, 0.95)
-    assert gauge.is_full
-
-
-def test_disk_use_is_that_of_the_fullest_disk_and_includes_roots_reserve(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # A twentieth is kept for root: of 1000, 855 are used and 95 can be.
-    usage = {"a": (1000, 855, 95), "b": (1000, 100, 900), "c": (0, 0, 0)}
-    monkeypatch.setattr(shutil, "disk_usage", lambda p: shutil._ntuple_diskusage(*usage[p.name]))
-    a, b, c = (tmp_path / name for name in usage)
-    for folder in a, b, c:
-        folder.mkdir()
-    assert disk_used_ratio(a, b, c) == 0.9
-    assert disk_used_ratio(c) == 0.0
-    # Queues have no folder before the first message.
-    assert disk_used_ratio(b, a / "consumequeue" / "T") == 0.9
-
-
 # --- the keys ---------------------------------------------------------------------------------
 
 KEYS = "enableDLegerCommitLog=true\ndLegerGroup=G\ndLegerPeers=n0-a:1\ndLegerSelfId=n0\n"
@@ -199,18 +140,11 @@ def test_retention_keys_and_their_defaults(tmp_path: Path) -> None:
 
 def test_retention_rules_are_read_from_the_configuration(tmp_path: Path) -> None:
     assert RetentionRules.of(configured(tmp_path, "")) == RULES
-    text = (
-        "fileReservedTime=48\ndeleteWhen=04;16\ndiskMaxUsedSpaceRatio=60\n"
-        "diskSpaceCleanForciblyRatio=70\ndiskSpaceWarningLevelRatio=80\n"
-        "cleanFileForciblyEnable=false\ndeleteFileBatchMax=3\n"
-    )
+    text = "fileReservedTime=48\ndeleteWhen=04;16\ndeleteFileBatchMax=3\n"
     assert RetentionRules.of(configured(tmp_path, text)) == RetentionRules(
         reserved_hours=48,
         delete_when=(4, 16),
-        max_used_ratio=0.6,
-        force_ratio=0.7,
-        force_enable=False,
-        full_ratio=0.8,
+        file_bytes=1 << 30,
         max_files=3,
     )
 

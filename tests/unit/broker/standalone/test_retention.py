@@ -16,7 +16,7 @@ from ledgermq.dledger.errors import StorageError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments
 from tests.support import until
-from tests.support.disks import FaultyDisk
+from tests.support.disks import FaultyDisk, disk_at
 
 SIZE = 4096
 HOUR_MS = 3_600_000
@@ -45,7 +45,9 @@ class Log:
             self,
             BrokerConfig(**config),
             Host(wall_ms=lambda: self.now_ms, mono_ms=lambda: self.mono_ms),
-            disk_used_ratio=lambda: self.used_ratio,
+            read_disks=lambda: disk_at(self.used_ratio),
+            log_bounds=lambda: (0, self.dispatched),
+            save_soon=lambda: None,
             dispatched=lambda: self.dispatched,
             on_begin_moved=self._moved,
             on_stop=self.stops.append,
@@ -222,12 +224,12 @@ async def test_unreadable_file_time_stops_node(
 
 
 async def test_retention_checks_at_interval(tmp_path: Path) -> None:
-    log = Log(tmp_path, [90, 80, 1, 0], clean_resource_interval_ms=7000)
+    log = Log(tmp_path, [90, 80, 1, 0], clean_resource_interval_ms=7)
     log.used_ratio = 0.95
     log.retention.start()
     # A node must not take messages before the first interval is over.
     assert log.retention.gauge.is_full
-    await until(lambda: log.pauses.count(7.0) > 2)
+    await until(lambda: len(log.begins) > 2)
     assert log.begins == [SIZE, 2 * SIZE, 3 * SIZE]
     log.used_ratio = 0.2
     await until(lambda: not log.retention.gauge.is_full)

@@ -1,0 +1,165 @@
+"""Measures a broker's disks, more often near a limit, and decides whether it takes messages."""
+
+import asyncio
+import logging
+import shutil
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import wait_up_to
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
+
+from .disk_limits import DiskLimits, DiskUse, full_text
+
+log = logging.getLogger(__name__)
+
+ReadDisks = Callable[[], Sequence[DiskUse]]
+
+# The next measurement precedes the time at which a writer of this speed would reach a limit.
+_FAST_BYTES_PER_S: Final = 256 << 20
+_SHORTEST_PAUSE_S: Final = 0.05
+_BLOCKED_PAUSE_S: Final = 0.5
+# Tools also warn if the free space is less than this multiple of a limit.
+_NEAR_LIMIT: Final = 1.2
+
+
+def read_disks(*folders: Path) -> list[DiskUse]:
+    """Return the use of the folders' disks; for a missing folder, its nearest parent counts.
+
+    Raises:
+        OSError: a disk cannot be read.
+    """
+    there = {next(p for p in (folder, *folder.parents) if p.exists()) for folder in folders}
+    return [DiskUse(usage.used, usage.free) for usage in map(shutil.disk_usage, there)]
+
+
+def empty_disk() -> list[DiskUse]:
+    """Stand in for `read_disks` where no disk is measured."""
+    return [DiskUse(0, 1 << 60)]
+
+
+def disk_size(folder: Path) -> tuple[int, int]:
+    """Bytes of the disk that holds a folder, and those that are free; 0 for a missing folder."""
+    if not folder.exists():
+        return 0, 0
+    usage = shutil.disk_usage(folder)
+    return usage.total, usage.free
+
+
+class DiskGauge:
+    """The fullest disk when it was measured last; it counts as empty until `measure`.
+
+    Attributes:
+        is_full: it has less free space than `limits.full`.
+        rescue_bytes: how much may still be copied out of old log files on a disk without any
+            reserve. Otherwise a single waiting message would keep the disk full.
+        listeners: are called after each measurement.
+    """
+
+    def __init__(
+        self, config: BrokerConfig, read: ReadDisks, log_bounds: Callable[[], tuple[int, int]]
+    ) -> None:
+        """`log_bounds` returns the first position of the log, and the one after its end."""
+        self._config = config
+        self._read = read
+        self._log_bounds = log_bounds
+        (self.use,) = empty_disk()
+        self.limits = DiskLimits.of(config, self.use)
+        self.is_full = False
+        self.rescue_bytes = 0
+        self.listeners: list[Callable[[], None]] = []
+        self._refusal: str | None = None
+        self._uses_reserve = False
+        self._is_urgent = asyncio.Event()
+
+    @property
+    def excess(self) -> int:
+        """The bytes to free by removing files of any age; 0 if that is not allowed."""
+        is_allowed = self._config.clean_file_forcibly_enable
+        return max(self.limits.forced - self.use.free, 0) if is_allowed else 0
+
+    @property
+    def state(self) -> DiskState:
+        """What tools show."""
+        if self._refusal:
+            return DiskState.FULL
+        if self.excess:
+            return DiskState.REMOVING
+        has_enough = 0 < self._config.disk_space_enough_free_bytes <= self.use.free
+        is_near = self.use.free < _NEAR_LIMIT * max(self.limits.forced, self.limits.full)
+        is_near |= self.use.ratio > NEARLY_FULL_RATIO and not has_enough
+        return DiskState.NEARLY_FULL if is_near else DiskState.FINE
+
+    @contextmanager
+    def reserve(self) -> Iterator[None]:
+        """A context without `refusal`, for appends that help to free the disk. No await in it."""
+        self._uses_reserve = True
+        try:
+            yield
+        finally:
+            self._uses_reserve = False
+
+    def refusal(self) -> str | None:
+        """Why messages are refused; None if they are not."""
+        return None if self._uses_reserve else self._refusal
+
+    def measure(self) -> None:
+        """Measure the disks; when that fails, the last values stay."""
+        try:
+            found = [(use, DiskLimits.of(self._config, use)) for use in self._read()]
+            self.use, self.limits = max(found, key=lambda one: one[1].full / max(one[0].free, 1))
+        except OSError as e:
+            log.warning("cannot measure the use of the disk: %s", e)
+        self.is_full = self.use.free < self.limits.full
+        reason = full_text(self._config, self.use) if self.is_full else None
+        if reason and not self._refusal:
+            log.error("sends are refused from now on: %s", reason)
+        elif self._refusal and not reason:
+            log.warning("sends are accepted again: the disk is %.1f%% full", self.use.ratio * 100)
+        self._refusal = reason and f"service not available now: {reason}"
+        for listener in self.listeners:
+            listener()
+
+    async def follow(self) -> None:
+        """Measure the disks while the log changes, until cancelled."""
+        now_s = asyncio.get_running_loop().time
+        bounds, measured_s = self._log_bounds(), now_s()
+        while True:
+            room = self.use.free - max(self.limits.forced, self.limits.full)
+            await asyncio.sleep(min(max(room / _FAST_BYTES_PER_S, _SHORTEST_PAUSE_S), 1.0))
+            # Another program may free a full disk at any time.
+            is_old = self._refusal and now_s() >= measured_s + _BLOCKED_PAUSE_S
+            if is_old or bounds != self._log_bounds():
+                bounds, measured_s = self._log_bounds(), now_s()
+                self.measure()
+
+    def hurry(self) -> None:
+        """Let `repeat` run a check soon."""
+        self._is_urgent.set()
+
+    async def repeat(
+        self, check: Callable[[bool], Awaitable[bool]], on_stop: Callable[[Exception], None]
+    ) -> None:
+        """Measure and call `check`: with True at each `cleanResourceInterval`, and after `hurry`.
+
+        `check` returns whether it cannot remove files now. Its error ends this, through `on_stop`.
+        """
+        now_s, pause_s = asyncio.get_running_loop().time, 0.0
+        regular_s = now_s()
+        while True:
+            due_s = regular_s + self._config.clean_resource_interval_ms / 1000
+            await asyncio.sleep(min(pause_s, due_s - now_s()))
+            await wait_up_to(due_s - now_s(), self._is_urgent.wait())
+            is_regular = now_s() >= due_s or not self._is_urgent.is_set()
+            self._is_urgent.clear()
+            self.measure()
+            try:
+                pause_s = _BLOCKED_PAUSE_S if await check(is_regular) else _SHORTEST_PAUSE_S
+            except (LedgerMQError, OSError) as e:
+                on_stop(e)
+                return
+            regular_s = now_s() if is_regular else regular_s

@@ -1,0 +1,119 @@
+"""The free space below which each rule for a filling disk applies. No I/O.
+
+Each limit is a percentage of the disk. `diskSpaceEnoughFreeBytes` lowers it to a share of that key,
+unless the configuration sets the percentage itself.
+"""
+
+import math
+from typing import Final, NamedTuple, Self
+
+from ledgermq.broker.config.fields import BrokerConfig
+
+# Copies may fill the disk up to this percentage. The rest is for pop notes, offsets and snapshots.
+COPY_PERCENT: Final = 98
+# Shares of `diskSpaceEnoughFreeBytes`. With 6 GiB, three nodes on one disk can each copy a log file
+# between the last two limits.
+_FORCED, _FULL, _COPIES = 5 / 6, 2 / 3, 1 / 12
+
+
+class DiskUse(NamedTuple):
+    """Bytes of a file system, as `df` counts them: space that is reserved for root is omitted."""
+
+    used: int
+    free: int
+
+    @property
+    def size(self) -> int:
+        """All bytes; at least 1."""
+        return max(self.used + self.free, 1)
+
+    @property
+    def ratio(self) -> float:
+        """The used share, 0 to 1."""
+        return self.used / self.size
+
+
+class DiskLimits(NamedTuple):
+    """Numbers of free bytes.
+
+    Attributes:
+        low: with fewer, expired files are removed at any hour.
+        forced: with fewer, files of any age are removed, if `cleanFileForciblyEnable` allows it.
+        full: with fewer, sends are refused.
+        copies: with fewer, waiting messages are not copied out of old files.
+    """
+
+    low: int
+    forced: int
+    full: int
+    copies: int
+
+    @classmethod
+    def of(cls, config: BrokerConfig, use: DiskUse) -> Self:
+        """Return the limits of one disk."""
+        enough = config.disk_space_enough_free_bytes or math.inf
+
+        def limit(percent: int, share: float) -> int:
+            return int(min(use.size * (100 - percent) // 100, enough * share))
+
+        def of_key(field: str, share: float) -> int:
+            return limit(getattr(config, field), math.inf if field in config.sources else share)
+
+        return cls(
+            of_key("disk_max_used_percent", 1),
+            of_key("disk_space_clean_forcibly_percent", _FORCED),
+            of_key("disk_space_warning_level_percent", _FULL),
+            limit(COPY_PERCENT, _COPIES),
+        )
+
+
+def reported_percent(config: BrokerConfig, use: DiskUse) -> int:
+    """Return the use that a node reports to its leader; 100 if the disk refuses sends.
+
+    The leader compares it with the configured percentages. So it exceeds one only if the disk has
+    passed that limit, and is rounded up.
+    """
+    limits, forced = DiskLimits.of(config, use), config.disk_space_clean_forcibly_percent
+    if use.free < limits.full:
+        return 100
+    if use.free < limits.forced:
+        return forced + math.ceil(100 * (limits.forced - use.free) / use.size)
+    highest = forced if use.free < limits.low else min(forced, config.disk_max_used_percent)
+    return min(math.ceil(100 * use.used / use.size), highest)
+
+
+def reported_excess(config: BrokerConfig, percent: int, log_bytes: int) -> int:
+    """Return the fewest bytes that a node with this report must free; 0 if it has room.
+
+    The size of its disk is unknown, but is at least that of the log.
+    """
+    over = percent - config.disk_space_clean_forcibly_percent
+    if percent >= 100:
+        limits = DiskLimits.of(config, DiskUse(log_bytes, 0))
+        return max(limits.forced - limits.full, 1)
+    return (over - 1) * log_bytes // 100 + 1 if over > 0 else 0
+
+
+def full_text(config: BrokerConfig, use: DiskUse) -> str:
+    """Return why a full disk takes no message, and the remedy."""
+    percent, limit = config.disk_space_warning_level_percent, DiskLimits.of(config, use).full
+    state = f"the broker's disk is {use.ratio:.1%} full ({bytes_text(use.free)} free)"
+    if limit < use.size * (100 - percent) // 100:
+        rule = f"below {bytes_text(limit)} free (2/3 of diskSpaceEnoughFreeBytes)"
+        change = "lower that key"
+    else:
+        rule = f"above {percent}% (diskSpaceWarningLevelRatio)"
+        change = "set diskSpaceEnoughFreeBytes to less than the free space"
+        if "disk_space_warning_level_percent" in config.sources:
+            change += " and remove the percentages from the configuration"
+    return f"{state}, and {rule} no message is taken. Free some space there, or {change}"
+
+
+def bytes_text(count: int) -> str:
+    """Format a size as upstream does: 512 B, 1.5 GiB."""
+    size, units = float(count), ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"]
+    if count < 1024:
+        return f"{count} B"
+    while size >= 1024 and units:
+        size, unit = size / 1024, units.pop(0)
+    return f"{size:.1f} {unit}"

@@ -1,0 +1,32 @@
+"""The findings of `mqadmin doctor` about the disk of a broker."""
+
+from collections.abc import Callable, Iterator
+
+from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.remoting.bodies.route import DiskState
+
+from .finding import Finding
+
+
+def findings(
+    address: str, status: BrokerStatus, command: Callable[[str], str]
+) -> Iterator[Finding]:
+    """Yield a finding if the disk is full or nearly full."""
+    shorten = "Enlarge the disk, remove other files from it, or keep messages for a day only: "
+    shorten += command(f"updateBrokerConfig -b {address} -k fileReservedTime -v 24")
+    if status.disk_refusal:
+        yield Finding(
+            f"the disk of the broker {address} is full, so it refuses sends",
+            "A log file stays if it is the last one, if it has waiting messages that cannot be"
+            " copied, or if it is young and cleanFileForciblyEnable is false",
+            status.disk_refusal,
+            shorten,
+        )
+    elif status.disk_state != DiskState.FINE:
+        yield Finding(
+            f"the disk of the broker {address} is nearly full",
+            "By default, the oldest messages are removed from 85 % on, also unread ones, and sends"
+            " are refused at 90 %. diskSpaceEnoughFreeBytes moves these limits on a large disk",
+            f"{status.disk_used or 0:.0%} used. {status.disk_capacity}".rstrip(". "),
+            shorten,
+        )
