@@ -33,6 +33,7 @@ from .delay_rules import DelayRules, QueueKey, unpack_source
 from .internal_queues import InternalQueues, NotStoredError
 from .leader_service import LeaderService
 from .recalls import Recalls, read_recall
+from .waiting_count import WaitingQueue
 
 log = logging.getLogger(__name__)
 
@@ -112,6 +113,10 @@ class DelayedMessages(LeaderService):
     def is_idle(self) -> bool:
         """Whether this node delivers, and no message waits."""
         return self._is_ready.is_set() and not self._wake_ms
+
+    def waiting_queues(self) -> list[WaitingQueue]:
+        """Return the queues with undelivered messages."""
+        return [WaitingQueue(q, self._queues.offset(q), is_delayed=True) for q in self._wake_ms]
 
     async def describe(self) -> str:
         """Return the number and the last due time of the waiting messages, for operators.

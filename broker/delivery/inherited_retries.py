@@ -164,7 +164,7 @@ class InheritedRetries(LeaderTask):
 
     async def _move_next(self, queue: GroupQueue) -> bool:
         """Move the first unread messages of a queue; False: the queue has changed meanwhile."""
-        if reason := self._queues.gauge.refusal():
+        if reason := self._queues.gauge.refusal(is_send=False):
             raise NotStoredError(reason)
         popped, before = self._popped, self._state_of(queue)
         found = await self._queues.read_from(queue[1:], popped.position(queue) or 0, _MAX_MOVED)

@@ -142,7 +142,7 @@ class InternalQueues:
         if self.gauge.use.free >= (limit := self.gauge.limits.copies):
             return
         size = sum(self._node.records.sizes(rescued))
-        if not 0 < size <= self.gauge.rescue_bytes:
+        if not 0 < size <= min(self.gauge.rescue_bytes, self.gauge.use.free // 2):
             raise NoRoomError(
                 f"the disk has less than {bytes_text(limit)} free. Free some space there, or let"
                 f" the consumers read the messages that {KEEP_UNREAD_FOR} keeps for them"
@@ -196,7 +196,7 @@ class InternalQueues:
         reserve: bool,
     ) -> list[AppendResult]:
         """Append messages, and list them as running; `on_done` must end the future `done`."""
-        with self.gauge.reserve() if reserve and self.gauge.is_full else nullcontext():
+        with self.gauge.reserve() if reserve and self.gauge.is_short else nullcontext():
             placed = self._node.append_all([*map(self._defer, batch)], on_done, is_send=False)
         if not placed:
             raise NotStoredError(str(done.exception()))

@@ -21,6 +21,7 @@ from ledgermq.broker.state.features import Feature
 
 from .internal_queues import InternalQueues, NotStoredError
 from .invisible import GroupQueue, Invisible, InvisibleTable
+from .losses import record_loss
 from .pop_notes import PopNotes
 from .retries import retry_level, to_retry
 
@@ -73,7 +74,7 @@ class Redelivery:
             raise problem
 
     def _check_disk(self) -> None:
-        if reason := self._queues.gauge.refusal():
+        if reason := self._queues.gauge.refusal(is_send=False):
             raise NotStoredError(reason)
 
     async def _copies(self, invisible: Invisible) -> dict[int, OutgoingRecord]:
@@ -113,6 +114,9 @@ class Redelivery:
                 len(offsets) - len(found),
                 *handle.queue,
             )
+            group, topic, _ = handle.queue
+            if group in self._node.metadata.groups and self._node.query_offset(*handle.queue):
+                record_loss(self._node, group, topic, len(offsets) - len(found))
         return [self._notes.written([ended], found)] if ended else []
 
 

@@ -3,7 +3,7 @@
 The copies use disk space before the removal frees any. So the next file waits until the files that
 were copied are removed, and only a few copies are made on a disk without a reserve. A file
 whose messages cannot be copied stays. Producers are then rejected, until consumers or an operator
-make room.
+make room. Pops wait for copies that are short of room, because their notes would take it.
 """
 
 import asyncio
@@ -26,6 +26,8 @@ _MOST: Final = 7 / 8
 _RESCUED: Final = 1 / 16
 # Pause before each further file, after the whole log was copied without freeing space.
 _FUTILE_PAUSE_S: Final = 60.0
+# The longest wait of a pop, which is also the usual time between two files; its polling interval.
+POP_WAIT_S, _POLL_S = 1.0, 0.02
 
 
 class Removals:
@@ -45,6 +47,10 @@ class Removals:
         # Bytes of the latest removals that freed almost nothing, and the end of the pause.
         self._futile_bytes = 0
         self._resume_s = -math.inf
+        # The pause also ends when fewer messages than this wait.
+        self._resume_number = 0
+        # Until then, copies are being made.
+        self._copying_s = -math.inf
         self._once = LogOnce(log)
         engine.gauge.rescue_bytes = int(_RESCUED * file_bytes)
 
@@ -54,19 +60,29 @@ class Removals:
         is_next = pos > self._done_pos
         if is_next and self._done_pos > self._begin_pos and self._has_copied(_FEW):
             return False
-        if asyncio.get_running_loop().time() < self._resume_s:
+        now_s = asyncio.get_running_loop().time
+        if now_s() < self._resume_s and self._engine.gauge.waiting.number >= self._resume_number:
             return False
-        end_pos = self._engine.end_pos
+        end_pos, is_done = self._engine.end_pos, False
+        self._copying_s = math.inf
         try:
             is_done = await self._store_again(pos)
         except LedgerMQError as e:
             self._once.warning("an old log file stays until its messages are stored again: %s", e)
-            is_done = False
-        self._copied_bytes += self._engine.end_pos - end_pos
+        finally:
+            self._copied_bytes += self._engine.end_pos - end_pos
+            self._copying_s = now_s() + POP_WAIT_S * (is_done and self._has_copied(_FEW))
         if is_done:
             self._once.reset()
             self._done_pos = max(self._done_pos, pos)
         return is_done
+
+    async def delay_pop(self) -> None:
+        """Wait while copies need the last room of the disk."""
+        now_s = asyncio.get_running_loop().time
+        end_s = now_s() + POP_WAIT_S
+        while self._engine.gauge.is_short and now_s() < min(self._copying_s, end_s):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
 
     def _has_copied(self, share: float) -> bool:
         return self._copied_bytes >= share * self._file_bytes
@@ -84,3 +100,6 @@ class Removals:
         self._engine.gauge.rescue_bytes = int(_RESCUED * self._file_bytes)
         if self._futile_bytes > self._engine.end_pos - begin_pos:
             self._resume_s = asyncio.get_running_loop().time() + _FUTILE_PAUSE_S
+            # Consumers have then freed a part of a file.
+            number, size, _, _ = self._engine.gauge.waiting
+            self._resume_number = int(number * (1 - _FEW * self._file_bytes / max(size, 1)))

@@ -1,8 +1,9 @@
 """Creates the services for delayed, transactional and popped messages, and runs them together."""
 
 import asyncio
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from functools import partial
+from itertools import chain
 from operator import itemgetter
 
 from ledgermq.base.clock import lease_ms
@@ -32,6 +33,7 @@ from .popped import PoppedMessages
 from .removals import Removals
 from .transactions import SendCheck, TransactionService
 from .unread import UnreadMessages
+from .waiting_count import WaitingCount, WaitingQueue
 
 # Returns the topic of a `QueueKey`.
 _topic_of = itemgetter(0)
@@ -46,6 +48,7 @@ class DeliveryServices(BrokerService):
         transactions: ends transactions.
         pop_queues: reads queues, and appends pop notes.
         popped: tracks and redelivers popped messages.
+        removals: paces the copies out of old log files.
         all: these services, and the one that takes over a Java broker's pops.
     """
 
@@ -99,7 +102,8 @@ class DeliveryServices(BrokerService):
         )
         self._unread = UnreadMessages(node, pop_queues, reader, self.popped)
         self._is_slave = config.is_slave
-        self._removals = Removals(engine, config.mapped_file_size_commit_log, self._store_again)
+        self._waiting = WaitingCount(engine.gauge, reader, self._waiting_queues)
+        self.removals = Removals(engine, config.mapped_file_size_commit_log, self._store_again)
         # The topics whose new messages concern a service.
         self._topics = {HALF_TOPIC, *DELAY_TOPICS}
         self.all: tuple[LeaderService, ...] = (
@@ -135,6 +139,12 @@ class DeliveryServices(BrokerService):
             self._steps.lead()
         for service in self.all:
             service.lead(ready)
+        self._waiting.lead(ready)
+
+    async def _waiting_queues(self) -> Iterable[WaitingQueue]:
+        await self.delayed.ready()
+        await self.popped.ready()
+        return chain(self.delayed.waiting_queues(), self._unread.waiting_queues())
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Pass new messages to the services. This sees every message, so it must be cheap."""
@@ -148,7 +158,7 @@ class DeliveryServices(BrokerService):
         Returns:
             False: the log must stay for now, retry later.
         """
-        return self._is_slave or await self._removals.prepare(pos)
+        return self._is_slave or await self.removals.prepare(pos)
 
     async def _store_again(self, pos: int) -> bool:
         interruptions = self.popped.interruptions
@@ -179,7 +189,7 @@ class DeliveryServices(BrokerService):
 
     @override
     async def close(self) -> None:
-        await asyncio.gather(*(service.close() for service in self.all))
+        await asyncio.gather(self._waiting.close(), *(service.close() for service in self.all))
 
 
 def _queues(

@@ -23,7 +23,7 @@ from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 from ledgermq.remoting.message import decode_properties
 
 from .internal_queues import InternalQueues
@@ -31,6 +31,7 @@ from .invisible import GroupQueue, Handle, Popped
 from .popped import PoppedMessages
 from .redelivery import add_retry_queues, prepare_copy
 from .retries import own_copies, retry_queues, to_retry
+from .waiting_count import WaitingQueue
 
 # Time limit for one pass, so that disk checks keep running; the file stays until the next pass.
 _LONGEST_S: Final = 30.0
@@ -38,6 +39,8 @@ _LONGEST_S: Final = 30.0
 _MAX_RETRY_QUEUES: Final = 1024
 # Maximum number of messages in one append.
 _MAX_MOVED: Final = 128
+# The first copy of a message is longer by this, and by the names of its group and its topic.
+_GROWTH_BYTES: Final = 48
 
 
 class UnreadMessages:
@@ -56,6 +59,9 @@ class UnreadMessages:
         self._queues = queues
         self._reader = reader
         self._popped = popped
+        # The topics with the attribute, and the version of the topics that this list has.
+        self._topics: list[TopicConfig] = []
+        self._topic_version: int | None = None
 
     async def store_again(self, pos: int) -> bool:
         """Move the unread messages before a position of the log; False: some are left.
@@ -78,14 +84,27 @@ class UnreadMessages:
         """Return the first unread offset of each queue whose unread messages are kept."""
         return [(queue, self._popped.position(queue) or 0) for _, queue in self._kept()]
 
+    def waiting_queues(self) -> Iterator[WaitingQueue]:
+        """Yield the queues whose unread messages would have to move."""
+        archive = self._metadata.archive
+        for topic, queue in self._kept() if archive is None or archive.is_stopped else ():
+            first, popped = self._popped.position(queue) or 0, self._popped.unfinished(queue)
+            if popped and popped.first < first:
+                first -= popped.number  # as if the unacknowledged ones were the last ones
+            growth = _GROWTH_BYTES + len(queue.group) + len(topic) if queue.topic == topic else 0
+            yield WaitingQueue(queue[1:], first, growth)
+
     def _kept(self) -> Iterator[tuple[str, GroupQueue]]:
         """Yield each queue whose unread messages are kept, and the topic with the attribute."""
         known = self._metadata.topics
-        for name, topic in known.items():
-            if group := topic.attributes.get(KEEP_UNREAD_FOR):
-                count = max(topic.read_queue_nums, topic.write_queue_nums)
-                own = [GroupQueue(group, name, queue_id) for queue_id in range(count)]
-                yield from ((name, queue) for queue in own + retry_queues(known, group, name))
+        if self._topic_version != self._metadata.topic_version:
+            self._topic_version = self._metadata.topic_version
+            self._topics = [t for t in known.values() if t.attributes.get(KEEP_UNREAD_FOR)]
+        for topic in self._topics:
+            name, group = topic.topic_name, topic.attributes[KEEP_UNREAD_FOR]
+            count = max(topic.read_queue_nums, topic.write_queue_nums)
+            own = [GroupQueue(group, name, queue_id) for queue_id in range(count)]
+            yield from ((name, queue) for queue in own + retry_queues(known, group, name))
 
     async def _move_next(self, topic: str, queue: GroupQueue, pos: int) -> bool:
         """Move the first unread messages of a queue before `pos`; False: there are none."""

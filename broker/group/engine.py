@@ -136,7 +136,13 @@ class GroupEngine(Engine):
         self.archive_store = _open_archive_store(config)
         self.metadata = Metadata()
         self.stats = BrokerStats(host.mono_ms, host.wall_ms())
-        self.node = Node(config, self.metadata, self.stats, on_ready=self._on_ready)
+        self.node = Node(
+            config,
+            self.metadata,
+            self.stats,
+            on_ready=self._on_ready,
+            before_expiry=events.before_expiry,
+        )
         self.log = LogServer(
             _server_config(config, bootstrap=bootstrap, force=force), self._log_callbacks(), host
         )
@@ -428,6 +434,7 @@ class GroupEngine(Engine):
         """Remove old log files and messages if this node leads; then old files of the key index."""
         is_blocked = True
         try:
+            await self._retention.keep_spare()
             if self.node.ready:
                 is_blocked = await self._retention.check(is_regular=is_regular)
             if self.node.ready and is_regular:

@@ -27,6 +27,7 @@ from ledgermq.broker.log.retention_rules import (
     RetentionRules,
     local_hour,
 )
+from ledgermq.broker.log.spare_file import SpareFile
 from ledgermq.broker.state.archive_state import ArchiveGap
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.server import LogServer
@@ -87,7 +88,8 @@ class Retention:
         self._before_removal = before_removal
         self._hour_of = hour_of
         self._forced = ForcedRemoval()
-        self._requested_begin = 0
+        self._requested_begin = self._percent = 0
+        self._spare = SpareFile(config, log_server.host, self.gauge)
         self.clock = AgeClock(log_server.wall_ms, log_server.host.mono_ms, last_store_ms)
         # First index of a complete file -> store time of its last message, and when that was read
         # (steady clock).
@@ -99,7 +101,8 @@ class Retention:
 
     def _measured(self) -> None:
         """Report the disk to the log: a full leader hands over, if a follower has room."""
-        self._log.report_disk(reported_percent(self._config, self.gauge.use))
+        self._percent = reported_percent(self._config, self.gauge.use, self.gauge.limits)
+        self._log.report_disk(self._percent)
         if self._log.is_leader and any(self._excess()[:2]):
             self.gauge.hurry()
 
@@ -107,11 +110,19 @@ class Retention:
         config, end_pos = self._config, self._log.ledger.end_pos
         _, percent = self._log.disk_percents()
         reported = 0
-        if config.clean_file_forcibly_enable and percent > reported_percent(config, self.gauge.use):
+        if config.clean_file_forcibly_enable and percent > self._percent:
             reported = reported_excess(config, percent, end_pos - self._log.begin.pos)
         # The members may share a disk. If they do not, the next measurements show the rest.
         own = math.ceil(self.gauge.excess / max(len(self._log.members.now), 1))
         return Excess(own, reported, end_pos)
+
+    async def keep_spare(self) -> None:
+        """Renew or release the spare file; on every node, because none may be able to lead."""
+        await self._spare.renew()
+        if self._spare.is_needed:
+            now_ms = self.clock.now_ms(self._config.file_reserved_hours)
+            if self.gauge.excess or self._count_expired(await self._segments(now_ms), now_ms, 0):
+                self._spare.release()
 
     async def check(self, *, is_regular: bool = True) -> bool:
         """Move the group's log begin if files have expired; only on the ready leader.

@@ -76,7 +76,7 @@ class Obstacles:
     ) -> dict[tuple[str, int], Obstacle]:
         """Return the obstacles of stalled queues, by their places."""
         found, cuts = {}, {}
-        disk = f"{self._gauge.use.ratio:.0%} of the disk is used" if self._gauge.is_full else ""
+        disk = f"{self._gauge.use.ratio:.0%} of the disk is used" if self._gauge.is_short else ""
         for queue in queues:
             await budget.pause()
             topic, queue_id = queue.place

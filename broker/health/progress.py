@@ -54,6 +54,7 @@ class Progress(NamedTuple):
         crashes: see `Restarts.causes`.
         crashing: see `crashing_message`.
         upgrades: see `ClientTable.upgrades`; None if the group is not ordered.
+        removed, threatened: see `RemovedMessages`.
         unsubscribed: see `Survey`.
     """
 
@@ -72,6 +73,8 @@ class Progress(NamedTuple):
     crashes: Sequence[Cause] = ()
     crashing: Cause | None = None
     upgrades: dict[str, str] | None = None
+    removed: Sequence[Cause] = ()
+    threatened: Sequence[Cause] = ()
     unsubscribed: Sequence[Backlog] = ()
     skipped: Sequence[Cause] = ()
 
@@ -81,6 +84,10 @@ class Progress(NamedTuple):
             count = sum(queue.passed for queue in self.unsubscribed)
             detail = f"they have {count} of its {self.lag} unfinished messages in a broker group"
             yield Cause(topic=self.unsubscribed[0].topic, detail=detail)
+
+    def losses(self, kind: Kind) -> Iterator[Cause]:
+        """Yield the causes of one kind among the removed messages."""
+        return (cause for cause in self.removed if cause.kind == kind)
 
     def a_client_is_outdated(self) -> Iterator[Cause]:
         """Yield a cause if the library of a member can reorder messages at its shutdown."""

@@ -13,7 +13,8 @@ from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
 
-from .disk_limits import DiskLimits, DiskUse, full_text
+from .disk_limits import DiskLimits, DiskUse, bytes_text, full_text
+from .reserved_room import Waiting
 
 log = logging.getLogger(__name__)
 
@@ -55,6 +56,9 @@ class DiskGauge:
 
     Attributes:
         is_full: it has less free space than `limits.full`.
+        is_short: it takes only appends that help to free it; see `Waiting.copy_limit`.
+        waiting: what a leader or a master has counted last.
+        spare_bytes: the size of the spare file, which causes no removal.
         rescue_bytes: how much may still be copied out of old log files on a disk without any
             reserve. Otherwise a single waiting message would keep the disk full.
         listeners: are called after each measurement.
@@ -69,12 +73,21 @@ class DiskGauge:
         self._log_bounds = log_bounds
         (self.use,) = empty_disk()
         self.limits = DiskLimits.of(config, self.use)
-        self.is_full = False
-        self.rescue_bytes = 0
+        self.is_full = self.is_short = False
+        self.waiting = Waiting()
+        self.rescue_bytes = self.spare_bytes = 0
+        # The bytes that sends may add before the next limit.
+        self._room = 0
         self.listeners: list[Callable[[], None]] = []
         self._refusal: str | None = None
         self._uses_reserve = False
         self._is_urgent = asyncio.Event()
+
+    @property
+    def log_bytes(self) -> int:
+        """The length of the log."""
+        begin_pos, end_pos = self._log_bounds()
+        return end_pos - begin_pos
 
     @property
     def excess(self) -> int:
@@ -103,34 +116,59 @@ class DiskGauge:
         finally:
             self._uses_reserve = False
 
-    def refusal(self) -> str | None:
-        """Why messages are refused; None if they are not."""
-        return None if self._uses_reserve else self._refusal
+    def refusal(self, is_send: bool = True) -> str | None:
+        """Why sends are refused, or the broker's own copies; None if they are not."""
+        return self._refusal if is_send or (self.is_short and not self._uses_reserve) else None
+
+    def reserve_for(self, waiting: Waiting) -> None:
+        """Replace the waiting messages."""
+        self.waiting = waiting
+        self._judge()
 
     def measure(self) -> None:
         """Measure the disks; when that fails, the last values stay."""
         try:
             found = [(use, DiskLimits.of(self._config, use)) for use in self._read()]
-            self.use, self.limits = max(found, key=lambda one: one[1].full / max(one[0].free, 1))
+            self.use, limits = max(found, key=lambda one: one[1].full / max(one[0].free, 1))
+            self.limits = limits._replace(forced=limits.forced - self.spare_bytes)
         except OSError as e:
             log.warning("cannot measure the use of the disk: %s", e)
-        self.is_full = self.use.free < self.limits.full
-        reason = full_text(self._config, self.use) if self.is_full else None
+        self._judge()
+        for listener in self.listeners:
+            listener()
+
+    def _judge(self) -> None:
+        free, limits, waiting = self.use.free, self.limits, self.waiting
+        file_bytes = self._config.mapped_file_size_commit_log
+        self.is_full = free < limits.full
+        self.is_short = free < waiting.copy_limit(limits, file_bytes)
+        if self._config.clean_file_forcibly_enable:
+            room = waiting.room_in_log(limits, file_bytes, self.log_bytes + free)
+        else:
+            room = waiting.room_beside_log(limits, free)
+        self._room = min(room, free - max(limits.forced, limits.full))
+        reason = None
+        if self.is_full:
+            reason = full_text(self._config, self.use)
+        elif self.is_short or room < 0:
+            reason = (
+                f"the broker's disk is {self.use.ratio:.1%} full, and the rest is reserved for the"
+                f" delivery of {waiting.number} messages ({bytes_text(waiting.size)}) that are"
+                " delayed, or that keep.unread.for keeps. Let their consumers work, or free some"
+                " space there"
+            )
         if reason and not self._refusal:
             log.error("sends are refused from now on: %s", reason)
         elif self._refusal and not reason:
             log.warning("sends are accepted again: the disk is %.1f%% full", self.use.ratio * 100)
         self._refusal = reason and f"service not available now: {reason}"
-        for listener in self.listeners:
-            listener()
 
     async def follow(self) -> None:
         """Measure the disks while the log changes, until cancelled."""
         now_s = asyncio.get_running_loop().time
         bounds, measured_s = self._log_bounds(), now_s()
         while True:
-            room = self.use.free - max(self.limits.forced, self.limits.full)
-            await asyncio.sleep(min(max(room / _FAST_BYTES_PER_S, _SHORTEST_PAUSE_S), 1.0))
+            await asyncio.sleep(min(max(self._room / _FAST_BYTES_PER_S, _SHORTEST_PAUSE_S), 1.0))
             # Another program may free a full disk at any time.
             is_old = self._refusal and now_s() >= measured_s + _BLOCKED_PAUSE_S
             if is_old or bounds != self._log_bounds():

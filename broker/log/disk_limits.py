@@ -67,13 +67,13 @@ class DiskLimits(NamedTuple):
         )
 
 
-def reported_percent(config: BrokerConfig, use: DiskUse) -> int:
+def reported_percent(config: BrokerConfig, use: DiskUse, limits: DiskLimits) -> int:
     """Return the use that a node reports to its leader; 100 if the disk refuses sends.
 
     The leader compares it with the configured percentages. So it exceeds one only if the disk has
     passed that limit, and is rounded up.
     """
-    limits, forced = DiskLimits.of(config, use), config.disk_space_clean_forcibly_percent
+    forced = config.disk_space_clean_forcibly_percent
     if use.free < limits.full:
         return 100
     if use.free < limits.forced:

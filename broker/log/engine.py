@@ -18,6 +18,7 @@ from .node import BrokerNode
 from .reader import MessageReader
 
 BeforeRemoval = Callable[[int], Awaitable[bool]]
+BeforeExpiry = Callable[[str, Mapping[int, int]], Awaitable[None]]
 NeededOffsets = Callable[[Container[str]], Awaitable[Mapping[QueueKey, int]]]
 
 
@@ -29,6 +30,10 @@ async def keep_nothing(_pos: int) -> bool:
 async def need_nothing(_topics: Container[str]) -> Mapping[QueueKey, int]:
     """Let all messages expire."""
     return {}
+
+
+async def report_nothing(_topic: str, _first_offsets: Mapping[int, int]) -> None:
+    """Let messages expire without a report."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,6 +50,7 @@ class EngineEvents:
             be kept can be appended again. With False the removal waits for the next check.
         needed_offsets: returns the first offset that must not expire, for those queues of some
             topics that have one. It may raise a `PeerError`; then nothing expires for now.
+        before_expiry: is awaited before a topic's queues get these first offsets, by queue id.
     """
 
     on_ready: Callable[[bool], None]
@@ -53,6 +59,7 @@ class EngineEvents:
     on_stop: Callable[[Exception], None]
     before_removal: BeforeRemoval = keep_nothing
     needed_offsets: NeededOffsets = need_nothing
+    before_expiry: BeforeExpiry = report_nothing
 
 
 class Engine(ABC):

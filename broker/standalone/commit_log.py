@@ -49,7 +49,7 @@ class CommitLog:
         self.end_pos = end_pos
         self._recent = _Recent(self.segment_bytes)
         self._writes = AtomicWrites(segments)
-        self._zero_ahead: ZeroAhead | None = None
+        self.zero_ahead: ZeroAhead | None = None
         # Staged bytes: complete batches, and the parts of the last one. Each is within one file.
         self._batches: list[tuple[int, bytes]] = []
         self._parts: list[bytes] = []
@@ -58,7 +58,7 @@ class CommitLog:
 
     def zero_ahead_in(self, executor: Executor) -> None:
         """Let a thread write zeros ahead of the end; for logs that sync every write."""
-        self._zero_ahead = ZeroAhead(self.segments, executor)
+        self.zero_ahead = ZeroAhead(self.segments, executor)
 
     # --- appending ----------------------------------------------------------------------------
 
@@ -138,8 +138,8 @@ class CommitLog:
             StorageError: the disk failed; stop the node.
         """
         self._close_run()
-        if self._zero_ahead is not None:
-            self._zero_ahead.before_write(self._staged_end)
+        if self.zero_ahead is not None:
+            self.zero_ahead.before_write(self._staged_end)
         try:
             self._writes.write(self._batches)
         except BaseException:
@@ -149,8 +149,8 @@ class CommitLog:
             self._recent.add(start, data)
         self._batches = []
         self.end_pos = self._batch_start = self._staged_end
-        if self._zero_ahead is not None:
-            self._zero_ahead.after_write(self.end_pos)
+        if self.zero_ahead is not None:
+            self.zero_ahead.after_write(self.end_pos)
         return self.end_pos
 
     def drop_staged(self) -> None:
@@ -224,8 +224,8 @@ class CommitLog:
     def close(self) -> None:
         """Close the files without a sync."""
         try:
-            if self._zero_ahead is not None:
-                self._zero_ahead.settle()
+            if self.zero_ahead is not None:
+                self.zero_ahead.settle()
         finally:
             self.segments.close()
 

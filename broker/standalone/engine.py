@@ -245,6 +245,7 @@ class StandaloneEngine(Engine, TopicFiles):
             last_store_ms=self._checkpoint.times.physic_ms,
         )
         self.gauge = self._retention.gauge
+        self.gauge.listeners.append(self._on_measured)
         make = SlaveNode if config.is_slave else StandaloneNode
         self.node = make(
             config,
@@ -258,6 +259,10 @@ class StandaloneEngine(Engine, TopicFiles):
             on_change=self._events.on_change,
             on_failure=self._stop,
         )
+
+    def _on_measured(self) -> None:
+        if self._log.zero_ahead is not None:
+            self._log.zero_ahead.is_paused = self.gauge.is_full
 
     @override
     def broker_id(self) -> int:

@@ -83,7 +83,7 @@ class StandaloneNode(BrokerNode):
         appends: StandaloneAppends,
         copies: Copies,
         records: RecordBuilder,
-        refuses: Callable[[], str | None],
+        refuses: Callable[[bool], str | None],
         on_change: Callable[[Change], None],
         on_failure: Callable[[Exception], None],
     ) -> None:
@@ -176,10 +176,10 @@ class StandaloneNode(BrokerNode):
                 " brokerRole=ASYNC_MASTER",
             )
 
-    def _refuse_all(self) -> PeerError | None:
+    def _refuse_all(self, is_send: bool = True) -> PeerError | None:
         if self._copies.waiting_count >= self._config.send_queue_capacity:
             return busy()
-        reason = self._refuses() if self.ready else "this broker stops"
+        reason = self._refuses(is_send) if self.ready else "this broker stops"
         return PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, reason) if reason else None
 
     # --- metadata -----------------------------------------------------------------------------

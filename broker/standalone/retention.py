@@ -22,6 +22,7 @@ from ledgermq.broker.log.retention_rules import (
     RetentionRules,
     local_hour,
 )
+from ledgermq.broker.log.spare_file import SpareFile
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments, translated_error
 
@@ -124,6 +125,7 @@ class Retention:
         self._save_soon = save_soon
         self._log_bounds = log_bounds
         self._forced = ForcedRemoval()
+        self._spare = SpareFile(config, host, self.gauge)
         self._on_begin_moved = on_begin_moved
         self._on_stop = on_stop
         self._reads = reads
@@ -166,6 +168,7 @@ class Retention:
             StorageError: the disk failed; stop the node.
         """
         self.gauge.measure()
+        await self._spare.renew()
         self._rules = RetentionRules.of(self._config)
         at_any_hour = self._requested_checks > 0
         self._requested_checks -= at_any_hour and is_regular
@@ -175,6 +178,8 @@ class Retention:
             base = self._due(needed, at_any_hour=at_any_hour)
             if base is None:
                 return needed > 0
+            if self._spare.is_needed:
+                self._spare.release()
             following = base + self._log.segments.segment_bytes
             if following > self._dispatched():
                 self._save_soon()

@@ -168,6 +168,24 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Consume them, or keep them longer: raise the topic's reserve.time, or the brokers'"
         " fileReservedTime (with an archive: tieredStoreFileReservedTime)",
     ),
+    Kind.FILLING_DISK: (
+        "is about to lose unread messages of {topic} to a filling disk",
+        "They are among the oldest messages, which a broker removes when its disk needs room",
+        "Consume them, or enlarge the disk. To refuse sends instead, set the brokers'"
+        " cleanFileForciblyEnable=false",
+    ),
+    Kind.REMOVED_MESSAGES: (
+        "has lost unread messages of {topic}",
+        "Within the last hour, their retention time has ended, or a broker's disk has needed room",
+        "Send them again. To prevent this, enlarge the disk, keep messages longer, or set the"
+        " topic's keep.unread.for. This finding ends after an hour, or when you reset the group's"
+        " offsets: mqadmin help resetOffsetByTime",
+    ),
+    Kind.REMOVED_WHILE_IDLE: (
+        "keeps losing messages of {topic}, which it does not read",
+        "It has read nothing since its last loss was reported",
+        "Start a consumer. If the group is obsolete, delete it: mqadmin help deleteSubGroup",
+    ),
     Kind.UNREAD_NAMES: (
         "lags because names of {topic} have no subscriber",
         "Their messages wait for a subscription, and delay no other name",
@@ -288,7 +306,7 @@ def is_problem(state: str, kind: str) -> bool:
     """Whether a cause needs a repair: members may stand by on purpose, unless they are needed."""
     if kind == Kind.IDLE_MEMBERS:
         return state in (State.FALLING_BEHIND, State.CATCHING_UP)
-    return kind not in (Kind.UNREAD_NAMES, Kind.OUTDATED_CLIENT)
+    return kind not in (Kind.UNREAD_NAMES, Kind.OUTDATED_CLIENT, Kind.REMOVED_WHILE_IDLE)
 
 
 def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupHealth:

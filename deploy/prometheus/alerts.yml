@@ -81,7 +81,7 @@ groups:
           description: "Start more consumers, up to the number of queues, or raise their concurrency."
 
       - alert: LedgermqConsumersFaulty
-        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|unread_names|outdated_client|idle_members"})
+        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|filling_disk|removed_messages|removed_while_idle|unread_names|outdated_client|idle_members"})
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -89,12 +89,19 @@ groups:
           description: "See the place and the repair: mqadmin doctor -g {{ $labels.consumer_group }}"
 
       - alert: LedgermqUnreadMessagesExpire
-        expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{cause="retention"})
+        expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{cause=~"retention|filling_disk"})
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "Retention will soon remove messages that {{ $labels.consumer_group }} has not read"
           description: "See the time left: mqadmin doctor -g {{ $labels.consumer_group }}"
+
+      - alert: LedgermqUnreadMessagesRemoved
+        expr: sum by (cluster, consumer_group, topic) (ledgermq_consumer_removed_messages) and on (cluster, consumer_group) ledgermq_consumer_group_state{cause="removed_messages"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.consumer_group }} has lost up to {{ $value }} unread messages of {{ $labels.topic }}"
+          description: "Retention has removed them. See the repair: mqadmin doctor -g {{ $labels.consumer_group }}"
 
       - alert: LedgermqDeadLetters
         expr: sum by (cluster, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[10m])) > 0 unless on (cluster, consumer_group) ledgermq_consumer_group_state{state="muted"}

@@ -22,6 +22,9 @@ class ZeroAhead:
     """Zeroes 8 MiB in each step.
 
     Invariant: no append writes into the range that is being zeroed; `before_write` waits for it.
+
+    Attributes:
+        is_paused: the disk is full, and other files need its last bytes.
     """
 
     def __init__(self, segments: Segments, executor: Executor) -> None:
@@ -30,6 +33,7 @@ class ZeroAhead:
         # Everything before this position is zeroed or written, within one segment.
         self._ready_to = 0
         self._start = 0
+        self.is_paused = False
         self._running: Future[None] | None = None
 
     def before_write(self, end: int) -> None:
@@ -43,7 +47,7 @@ class ZeroAhead:
             if not self._running.done():
                 return
             self._running = None
-        if self._ready_to - end >= _LOW_BYTES:
+        if self._ready_to - end >= _LOW_BYTES or self.is_paused:
             return
         segment_end = end - end % self._segments.segment_bytes + self._segments.segment_bytes
         start = max(self._ready_to, end + _GUARD_BYTES)

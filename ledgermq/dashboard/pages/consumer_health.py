@@ -65,8 +65,7 @@ def _name(ask: Ask, kind: str) -> str:
 
 
 def _tone(kind: str) -> Tone:
-    mild = Kind.IDLE_MEMBERS, Kind.OUTDATED_CLIENT, Kind.TOO_SLOW, Kind.UNREAD_NAMES
-    return "warn" if kind in mild else "bad"
+    return "bad" if is_problem("", kind) and kind != Kind.TOO_SLOW else "warn"
 
 
 def _place(ask: Ask, found: GroupFinding) -> dict[str, object]:

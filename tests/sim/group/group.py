@@ -4,12 +4,14 @@ import logging
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import replace
 from itertools import pairwise
 from random import Random
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.group import keeper
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.layout.store import LayoutStore
@@ -88,7 +90,7 @@ class Group:
         self.deliveries = Deliveries(self)
         self.confirmations = Confirmations(self)
         # Whether other programs fill all disks so far that files are removed at any age.
-        self.is_crowded = self.has_larger_disks = False
+        self.is_crowded = False
         # Whether a machine is being replaced, and whether the members have stopped for good.
         self.is_replacing = self.is_over = False
         self.observer = Observer(self)
@@ -112,8 +114,14 @@ class Group:
         for machine in machines:
             machine.disk.miss_chance = c.miss_chance
         return {
-            NodeId(m.name): Member(self, m, make_config(m.name, hosts, **more)) for m in machines
+            NodeId(m.name): Member(self, m, self._config(m.name, hosts, more)) for m in machines
         }
+
+    def _config(self, name: str, hosts: dict[str, str], more: dict[str, object]) -> BrokerConfig:
+        config = make_config(name, hosts, **more)
+        # With clients, the log has a small disk of its own.
+        folder = config.dledger_data_dir if self.settings.clients else None
+        return replace(config, store_path_dledger_commit_log=folder)
 
     def add(self, member: Member) -> Member:
         """Watch a new machine too."""

@@ -11,12 +11,12 @@ from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.group.engine import GroupEngine, GroupEvents
 from ledgermq.broker.interfaces import Arrivals
+from ledgermq.broker.log.disk_limits import DiskUse
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NONE, NodeId, Standing
 from tests.sim.invariants import ViolationError
 from tests.sim.world import Machine, Process, ProcessGone
-from tests.sim.world.inode import PAGE
 from tests.support.disks import disk_at
 
 from .broker import SimBroker
@@ -83,6 +83,9 @@ class Member:
         self._flags: dict[str, bool] = {}
         self._process: Process | None = None
         self._paths: dict[int, Path] = {}
+        self._disk_bytes = _DISK_FILES * config.mapped_file_size_commit_log
+        if group.settings.clients:
+            machine.disk.volume = config.dledger_data_dir, self._disk_bytes
 
     # --- state --------------------------------------------------------------------------------
 
@@ -120,18 +123,14 @@ class Member:
     @property
     def log_ratio(self) -> float:
         """The share of a small disk that the log files take."""
-        folder = self.machine.disk.names.find(self.config.dledger_data_dir)
-        pages = sum(len(file.blocks) for file in folder.entries.values()) if folder else 0
-        files = _DISK_FILES * (2 if self._group.has_larger_disks else 1)
-        return min(pages * PAGE / (files * self.config.mapped_file_size_commit_log), 1.0)
+        return self.machine.disk.volume_used() / self._disk_bytes
 
-    def measure_disk(self) -> float:
-        """Return the use of the disk, 0 to 1, as the node sees it."""
-        if self.machine.disk.room is not None:
-            return 0.95
-        if self._group.is_crowded:
-            return max(self.log_ratio, _CROWDED_RATIO)
-        return self.log_ratio if self._group.settings.clients else 0.1
+    def read_disks(self) -> list[DiskUse]:
+        """Return the use of the disk, as the node sees it."""
+        if not self._group.settings.clients:
+            return disk_at(0.1 if self.machine.disk.room is None else 0.95)
+        others = _CROWDED_RATIO * self._group.is_crowded if self.machine.disk.room is None else 0.95
+        return disk_at(min(max(self.log_ratio, others), 1), self._disk_bytes)
 
     def place_of(self, pos: int) -> tuple[Path, int]:
         """Return file and byte of a position in the log."""
@@ -190,7 +189,7 @@ class Member:
             self.config,
             self._events(),
             host,
-            read_disks=lambda: disk_at(self.measure_disk()),
+            read_disks=self.read_disks,
             **self._flags,
         )
         self.delivery = DeliveryServices(self.config, replica, lambda *_: False, host.mono_ms)

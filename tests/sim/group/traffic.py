@@ -35,7 +35,6 @@ _OPERATIONS = ((5, "burst"), (1, "batch"), (2, "delayed"), (3, "recalled"), (3, 
 _PACE_S = 0.25
 # Producers pause above this use of the disk, so only the broker's own copies can fill it.
 _BUSY_RATIO = 0.7
-_FULL_RATIO = 0.98
 _LARGE_BODY_BYTES = 6000
 # Longer than two retention checks.
 _CROWDED_S = 1.2
@@ -101,12 +100,6 @@ class Traffic:
         if self._switcher:
             self._switcher.finish()
         self._drain()
-        is_full = group.settings.backlog_ratio and self._disk_ratio() > _FULL_RATIO
-        if is_full and group.deliveries.missing():
-            # Redeliveries now wait for an operator; see docs/reference/limits.md.
-            group.operations["disks enlarged after a stall"] += 1
-            group.has_larger_disks = True
-            self._drain()
         if self._keys:
             self._keys.finish()
             self._drain()  # the administrator has gone on sending
@@ -147,7 +140,7 @@ class Traffic:
                 await self._producer.burst(subscription)
             else:
                 require(subscription is TOO_LONG, "new_work", f"{subscription} is rejected")
-        while self._disk_ratio() < self._group.settings.backlog_ratio:
+        while self._disk_ratio() < self._group.settings.backlog_ratio and self._has_room():
             await self._producer.batch(BACKLOG, _LARGE_BODY_BYTES)
 
     async def _create(self, subscription: Subscription) -> bool:
@@ -221,6 +214,10 @@ class Traffic:
         while True:
             await self._producer.heartbeat()
             await asyncio.sleep(1)
+
+    def _has_room(self) -> bool:
+        leader = self._group.leader()
+        return not (leader and leader.replica and leader.replica.gauge.refusal())
 
     def _disk_ratio(self) -> float:
         """Return the share of the leader's disk that its log takes, or of the fullest disk."""

@@ -32,6 +32,7 @@ class SimDisk:
         fail_reads: number of next reads that fail with EIO.
         fail_writes: number of next writes that fail with EIO.
         room: bytes left before ENOSPC, None: unlimited. Allocated blocks can be overwritten.
+        volume: a folder that is a file system of its own, and its size in bytes.
         slow_us: added to each write and sync; on the loop it stalls the process.
         miss_chance: chance that `pread_cached` does not find the data.
         counts: number of syncs and faults, by name.
@@ -47,6 +48,7 @@ class SimDisk:
         self.fail_reads = 0
         self.fail_writes = 0
         self.room: int | None = None
+        self.volume: tuple[Path, int] | None = None
         self.slow_us = 0
         self.miss_chance = 0.05
         self.counts: Counter[str] = Counter()
@@ -92,24 +94,34 @@ class SimDisk:
             return 0
         blocks = inode.new_blocks(offset, len(data))
         if blocks:
+            if self.volume is not None and inode in self._in_volume():
+                data = self._squeeze(blocks, data, offset, self.volume[1] - self.volume_used())
             if self.room is not None:
-                data = self._squeeze(blocks, data, offset)
+                data = self._squeeze(blocks, data, offset, self.room)
+                self.room -= len(blocks) * PAGE
             inode.blocks.update(blocks)
         self.number += 1
         inode.write(self.number, offset, data)
         return len(data)
 
-    def _squeeze(self, blocks: list[int], data: bytes, offset: int) -> bytes:
+    def _in_volume(self) -> list[Inode]:
+        folder = self.names.find(self.volume[0]) if self.volume else None
+        nodes = folder.entries.values() if isinstance(folder, Folder) else ()
+        return [node for node in nodes if isinstance(node, Inode)]
+
+    def volume_used(self) -> int:
+        """Return the bytes that the files of `volume` take."""
+        return PAGE * sum(len(inode.blocks) for inode in self._in_volume())
+
+    def _squeeze(self, blocks: list[int], data: bytes, offset: int, room: int) -> bytes:
         """Return the part of `data` that fits; remove the blocks without room from the list."""
-        assert self.room is not None
-        fitting = max(self.room, 0) // PAGE
+        fitting = max(room, 0) // PAGE
         if fitting < len(blocks):
             self.counts["full"] += 1
             data = data[: max(blocks[fitting] * PAGE - offset, 0)]
             del blocks[fitting:]
             if not data:
                 raise error(errno.ENOSPC)
-        self.room -= len(blocks) * PAGE
         return data
 
     def cut(self, inode: Inode, length: int) -> None:

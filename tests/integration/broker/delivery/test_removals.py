@@ -11,6 +11,7 @@ from msgspec import structs
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import delayed, recalls
 from ledgermq.broker.delivery.removals import Removals
+from ledgermq.broker.log.reserved_room import Waiting
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
@@ -180,7 +181,7 @@ async def test_other_tasks_run_while_many_kept_queues_are_searched(tmp_path: Pat
 
 
 async def test_copying_pauses_when_the_whole_log_is_needed() -> None:
-    log: Any = SimpleNamespace(gauge=SimpleNamespace(), begin_pos=0, end_pos=500)
+    log: Any = SimpleNamespace(gauge=SimpleNamespace(waiting=Waiting()), begin_pos=0, end_pos=500)
 
     async def copy_a_file(_pos: int) -> bool:
         log.end_pos += 100

@@ -22,6 +22,10 @@ def gauge_of(read, log_gib=0, **keys):
     return gauge
 
 
+def report(config, use):
+    return reported_percent(config, use, DiskLimits.of(config, use))
+
+
 def disk(size_gib, free_gib):
     return DiskUse(int((size_gib - free_gib) * GIB), int(free_gib * GIB))
 
@@ -41,7 +45,7 @@ def disk(size_gib, free_gib):
 def test_a_local_cluster_goes_by_free_bytes(size_gib, free_gib, state, percent):
     use = disk(size_gib, free_gib)
     assert gauge_of(lambda: [use], **LOCAL).state == state
-    assert reported_percent(BrokerConfig(**LOCAL), use) == percent
+    assert report(BrokerConfig(**LOCAL), use) == percent
 
 
 def test_three_nodes_on_one_disk_can_copy_a_file_each():
@@ -63,7 +67,7 @@ def test_percentages_apply_without_the_key_and_if_they_are_set(keys):
 @pytest.mark.parametrize("free_gib", [0, 3.9, 4.9, 30, 49, 60, 74.9, 75, 200])
 def test_a_report_never_overstates_the_excess_of_a_follower(keys, free_gib):
     config, use = BrokerConfig(**keys), disk(500, free_gib)
-    found = reported_excess(config, reported_percent(config, use), use.used)
+    found = reported_excess(config, report(config, use), use.used)
     excess = gauge_of(lambda: [use], **keys).excess
     assert bool(excess) <= found <= excess
 

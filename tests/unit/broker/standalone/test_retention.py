@@ -43,7 +43,7 @@ class Log:
         self.share = 0.0
         self.retention = Retention(
             self,
-            BrokerConfig(**config),
+            BrokerConfig(store_path_root_dir=folder, **config),
             Host(wall_ms=lambda: self.now_ms, mono_ms=lambda: self.mono_ms),
             read_disks=lambda: disk_at(self.used_ratio),
             log_bounds=lambda: (0, self.dispatched),

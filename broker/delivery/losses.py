@@ -1,0 +1,81 @@
+"""The unread messages that each consumer group has lost to retention, by topic.
+
+They are hidden rows among the group's offsets, so a new leader reports them too.
+"""
+
+import logging
+from typing import Final, NamedTuple
+
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state.topics import LOG_POSITION_ID, LOSS_IDS
+from ledgermq.remoting.bodies.group import MUTED
+
+log = logging.getLogger(__name__)
+
+REPORTED_MS: Final = 3_600_000
+
+
+class Loss(NamedTuple):
+    """Removals of which each followed the last one within `REPORTED_MS`.
+
+    Attributes:
+        number: an upper bound of their messages, because the group's filters are not applied.
+        last_ms: the time of the last removal, ms since 1970.
+        finding_ms: that of the last one before which the group had read messages.
+        progress: the sum of the group's offsets at that time, plus 1.
+    """
+
+    number: int = 0
+    last_ms: int = 0
+    finding_ms: int = 0
+    progress: int = 0
+
+    def with_more(self, number: int, progress: int, now_ms: int) -> "Loss":
+        """Add a removal."""
+        before = self.number if now_ms - self.last_ms < REPORTED_MS else 0
+        finding_ms = self.finding_ms if progress == self.progress else now_ms
+        return Loss(before + number, now_ms, finding_ms, progress)
+
+
+def _stored(node: BrokerNode, group: str, topic: str) -> Loss:
+    return Loss(*(node.query_offset(group, topic, row) or 0 for row in LOSS_IDS))
+
+
+def _store(node: BrokerNode, group: str, topic: str, loss: Loss) -> None:
+    node.commit_offsets(group, topic, dict(zip(LOSS_IDS, loss, strict=True)))
+    node.flush_offsets_of(group)
+
+
+def _is_muted(node: BrokerNode, group: str) -> bool:
+    settings = node.metadata.groups.get(group)
+    return settings is not None and settings.attributes.get(MUTED) == "true"
+
+
+def record_loss(node: BrokerNode, group: str, topic: str, number: int) -> None:
+    """Log and store that a group loses messages of a topic, unless it is muted."""
+    if not (number and node.ready and topic in node.metadata.topics) or _is_muted(node, group):
+        return
+    offsets = node.query_offsets(group, topic)
+    progress = 1 + sum(offset for row, offset in offsets.items() if row < LOG_POSITION_ID)
+    loss = _stored(node, group, topic).with_more(number, progress, node.records.wall_ms())
+    _store(node, group, topic, loss)
+    log.warning(
+        "retention removes up to %d messages of topic %s that consumer group %s has not read;"
+        " fewer if it filters them. See mqadmin doctor",
+        number,
+        topic,
+        group,
+    )
+
+
+def forget_loss(node: BrokerNode, group: str, topic: str) -> None:
+    """End the report, because an operator has reset the group's offsets."""
+    if node.ready and _stored(node, group, topic).number:
+        _store(node, group, topic, Loss())
+
+
+def recent_losses(node: BrokerNode, group: str) -> dict[str, Loss]:
+    """Return the losses that are still reported, by topic."""
+    tables = {} if _is_muted(node, group) else node.metadata.offsets.get(group, {})
+    found = ((t, _stored(node, group, t)) for t, rows in tables.items() if LOSS_IDS[0] in rows)
+    return {t: loss for t, loss in found if node.records.wall_ms() - loss.last_ms < REPORTED_MS}
