@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from ledgermq.base.errors import CallerError, LedgerMQError
 from ledgermq.base.override import override
 from ledgermq.base.replaced_stores import Record, Side, StoreAt
-from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.broker.interfaces import Arrivals
@@ -169,7 +169,7 @@ class GroupEngine(Engine):
         self._expirer = TopicExpirer(
             self.node, self.reader, self._retention.clock, events.needed_offsets
         )
-        self._retaining = Tasks()
+        self._retaining: asyncio.Task[None] | None = None
         self._progress_check: asyncio.TimerHandle | None = None
         self._index_reset: asyncio.Task[None] | None = None
 
@@ -406,8 +406,7 @@ class GroupEngine(Engine):
             ) from e
         self.dispatcher.committed(self.log.core.commit)
         self.gauge.measure()
-        self._retaining.start(self.gauge.follow())
-        self._retaining.start(self.gauge.repeat(self._retain, self._stop))
+        self._retaining = asyncio.create_task(self.gauge.repeat(self._retain, self._stop))
         self._check_progress_later()
         if self._history is not None:
             self._history.start()
@@ -432,11 +431,11 @@ class GroupEngine(Engine):
 
     async def _retain(self, is_regular: bool) -> bool:
         """Remove old log files and messages if this node leads; then old files of the key index."""
-        is_blocked = True
+        is_under_way = False
         try:
             await self._retention.keep_spare()
             if self.node.ready:
-                is_blocked = await self._retention.check(is_regular=is_regular)
+                is_under_way = await self._retention.check(is_regular=is_regular)
             if self.node.ready and is_regular:
                 await self._expirer.check()
             if self.index is not None:
@@ -444,7 +443,7 @@ class GroupEngine(Engine):
                     await self.index.remove_below(self.log.begin.pos)
         except DiskFullError as e:
             log.warning("old files cannot be removed yet: %s", e)
-        return is_blocked
+        return is_under_way
 
     def node_state(self) -> dict[str, str]:
         """Role and log of this node; also its leader or, at the leader, its followers' logs."""
@@ -493,7 +492,7 @@ class GroupEngine(Engine):
             await self._history.close()
         if self._progress_check is not None:
             self._progress_check.cancel()
-        await cancel_all(*self._retaining)
+        await cancel_all(self._retaining)
         if self.index is not None:
             await asyncio.gather(*filter(None, [self._index_reset]), return_exceptions=True)
             await self.index.close()
@@ -574,8 +573,10 @@ class GroupEngine(Engine):
 
     def _on_applied(self, index: int, arrivals: Arrivals | None) -> None:
         self.node.on_applied(index)
+        if (end_pos := self.dispatcher.end_pos) >= self.gauge.due_pos:
+            self.gauge.measure_soon()
         if self.index is not None:
-            self.index.applied_to(self.dispatcher.end_pos)
+            self.index.applied_to(end_pos)
         self._events.on_applied(index, arrivals)
 
 

@@ -103,8 +103,13 @@ class Retention:
         """Report the disk to the log: a full leader hands over, if a follower has room."""
         self._percent = reported_percent(self._config, self.gauge.use, self.gauge.limits)
         self._log.report_disk(self._percent)
-        if self._log.is_leader and any(self._excess()[:2]):
+        # A follower soon reports the effect of a removal, and a leader soon sees that report.
+        is_near = self._log.is_leader and self._log.disk_percents()[1] > self._percent
+        if self.gauge.excess or (is_near and self._is_low()):
             self.gauge.hurry()
+
+    def _is_low(self) -> bool:
+        return self._log.disk_percents()[0] > self._config.disk_max_used_percent
 
     def _excess(self) -> Excess:
         config, end_pos = self._config, self._log.ledger.end_pos
@@ -128,7 +133,7 @@ class Retention:
         """Move the group's log begin if files have expired; only on the ready leader.
 
         Returns:
-            Whether a file must stay for now, although it has expired or the disk needs room.
+            Whether a removal is under way, so that the next check may soon have work.
 
         Raises:
             StorageError: the log cannot be read.
@@ -157,15 +162,15 @@ class Retention:
             with suppress(PeerError):  # the next check repeats it
                 await self._append(begin)
                 self._forced.removed(excess, needed, mono_ms())
-        if count and (is_pending or begin > decided):  # further copies wait for that removal
+        is_under_way = is_pending or begin > decided
+        if count and is_under_way:  # further copies wait for that removal
             self.gauge.hurry()
-            return False
         if is_regular and not count:
             self._requested_checks = max(self._requested_checks - 1, 0)
-        return count > 0 or (needed > 0 and begin == decided)
+        return is_under_way or (not needed and any(excess[:2]))
 
     def _count_expired(self, segments: list[tuple[int, int]], now_ms: int, excess: int) -> int:
-        is_low = self._log.disk_percents()[0] > self._config.disk_max_used_percent
+        is_low = self._is_low()
         hour = None if is_low or self._requested_checks else self._hour_of(self._log.wall_ms())
         times = [last_ms for _, last_ms in segments]
         return RetentionRules.of(self._config).count_expired(times, now_ms, hour, excess)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import shutil
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -20,8 +21,10 @@ log = logging.getLogger(__name__)
 
 ReadDisks = Callable[[], Sequence[DiskUse]]
 
-# The next measurement precedes the time at which a writer of this speed would reach a limit.
-_FAST_BYTES_PER_S: Final = 256 << 20
+# The next measurement follows when the log has grown by this share of the room before a limit. Near
+# one, it follows after a share of a log file, or after so many bytes.
+_SHARE_OF_ROOM, _SHARE_OF_FILE, _STEP_BYTES = 1 / 8, 1 / 16, 1 << 20
+# Pauses between checks that do not wait for `cleanResourceInterval`.
 _SHORTEST_PAUSE_S: Final = 0.05
 _BLOCKED_PAUSE_S: Final = 0.5
 # Tools also warn if the free space is less than this multiple of a limit.
@@ -61,6 +64,7 @@ class DiskGauge:
         spare_bytes: the size of the spare file, which causes no removal.
         rescue_bytes: how much may still be copied out of old log files on a disk without any
             reserve. Otherwise a single waiting message would keep the disk full.
+        due_pos: the log position at which the next measurement is due.
         listeners: are called after each measurement.
     """
 
@@ -76,8 +80,8 @@ class DiskGauge:
         self.is_full = self.is_short = False
         self.waiting = Waiting()
         self.rescue_bytes = self.spare_bytes = 0
-        # The bytes that sends may add before the next limit.
-        self._room = 0
+        self.due_pos = math.inf
+        self._measured_pos = math.inf
         self.listeners: list[Callable[[], None]] = []
         self._refusal: str | None = None
         self._uses_reserve = False
@@ -133,6 +137,7 @@ class DiskGauge:
             self.limits = limits._replace(forced=limits.forced - self.spare_bytes)
         except OSError as e:
             log.warning("cannot measure the use of the disk: %s", e)
+        self._measured_pos = self._log_bounds()[1]
         self._judge()
         for listener in self.listeners:
             listener()
@@ -146,7 +151,8 @@ class DiskGauge:
             room = waiting.room_in_log(limits, file_bytes, self.log_bytes + free)
         else:
             room = waiting.room_beside_log(limits, free)
-        self._room = min(room, free - max(limits.forced, limits.full))
+        step = _SHARE_OF_ROOM * min(room, free - max(limits.forced, limits.full))
+        self.due_pos = self._measured_pos + max(step, min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES))
         reason = None
         if self.is_full:
             reason = full_text(self._config, self.use)
@@ -162,18 +168,13 @@ class DiskGauge:
         elif self._refusal and not reason:
             log.warning("sends are accepted again: the disk is %.1f%% full", self.use.ratio * 100)
         self._refusal = reason and f"service not available now: {reason}"
+        if reason:  # the log no longer grows, and room may return at any time
+            self.hurry()
 
-    async def follow(self) -> None:
-        """Measure the disks while the log changes, until cancelled."""
-        now_s = asyncio.get_running_loop().time
-        bounds, measured_s = self._log_bounds(), now_s()
-        while True:
-            await asyncio.sleep(min(max(self._room / _FAST_BYTES_PER_S, _SHORTEST_PAUSE_S), 1.0))
-            # Another program may free a full disk at any time.
-            is_old = self._refusal and now_s() >= measured_s + _BLOCKED_PAUSE_S
-            if is_old or bounds != self._log_bounds():
-                bounds, measured_s = self._log_bounds(), now_s()
-                self.measure()
+    def measure_soon(self) -> None:
+        """Measure in the next loop iteration; call it when the log has reached `due_pos`."""
+        self.due_pos = math.inf
+        asyncio.get_running_loop().call_soon(self.measure)
 
     def hurry(self) -> None:
         """Let `repeat` run a check soon."""
@@ -184,19 +185,20 @@ class DiskGauge:
     ) -> None:
         """Measure and call `check`: with True at each `cleanResourceInterval`, and after `hurry`.
 
-        `check` returns whether it cannot remove files now. Its error ends this, through `on_stop`.
+        `check` returns whether a removal is under way. Its error ends this, through `on_stop`.
         """
         now_s, pause_s = asyncio.get_running_loop().time, 0.0
         regular_s = now_s()
         while True:
             due_s = regular_s + self._config.clean_resource_interval_ms / 1000
-            await asyncio.sleep(min(pause_s, due_s - now_s()))
+            if self._is_urgent.is_set():
+                await asyncio.sleep(min(pause_s, due_s - now_s()))
             await wait_up_to(due_s - now_s(), self._is_urgent.wait())
             is_regular = now_s() >= due_s or not self._is_urgent.is_set()
             self._is_urgent.clear()
             self.measure()
             try:
-                pause_s = _BLOCKED_PAUSE_S if await check(is_regular) else _SHORTEST_PAUSE_S
+                pause_s = _SHORTEST_PAUSE_S if await check(is_regular) else _BLOCKED_PAUSE_S
             except (LedgerMQError, OSError) as e:
                 on_stop(e)
                 return

@@ -422,6 +422,8 @@ class StandaloneEngine(Engine, TopicFiles):
     # --- events of the parts ------------------------------------------------------------------
 
     def _on_applied(self, pos: int, arrivals: Arrivals) -> None:
+        if pos >= self.gauge.due_pos:
+            self.gauge.measure_soon()
         self._appends.visible(pos)
         if self.index is not None:
             self.index.applied_to(pos)

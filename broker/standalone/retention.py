@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.disk_gauge import DiskGauge, ReadDisks
 from ledgermq.broker.log.engine import BeforeRemoval, keep_nothing
@@ -137,7 +137,7 @@ class Retention:
         # Both concern the oldest file, and are times of the steady clock.
         self._retry_ms = 0
         self._read_since_ms: int | None = None
-        self._tasks = Tasks()
+        self._task: asyncio.Task[None] | None = None
         self._requested_checks = 0
 
     def remove_expired(self) -> None:
@@ -147,8 +147,7 @@ class Retention:
     def start(self) -> None:
         """Measure the disk now; check the files after each interval."""
         self.gauge.measure()
-        self._tasks.start(self.gauge.follow())
-        self._tasks.start(self.gauge.repeat(self.check, self._on_stop))
+        self._task = asyncio.create_task(self.gauge.repeat(self.check, self._on_stop))
 
     def _measured(self) -> None:
         if self.gauge.excess:
@@ -156,13 +155,13 @@ class Retention:
 
     async def close(self) -> None:
         """Stop."""
-        await cancel_all(*self._tasks)
+        await cancel_all(self._task)
 
     async def check(self, is_regular: bool = True) -> bool:
         """Remove expired files, with a pause of `deleteCommitLogFilesInterval`.
 
         Returns:
-            Whether a file must stay for now, although it has expired or the disk needs room.
+            Whether a removal is under way, so that the next check may soon have work.
 
         Raises:
             StorageError: the disk failed; stop the node.
@@ -177,24 +176,25 @@ class Retention:
             needed = self._forced.needed_bytes(excess, self._host.mono_ms(), is_pending=False)
             base = self._due(needed, at_any_hour=at_any_hour)
             if base is None:
-                return needed > 0
+                return not needed and excess.own > 0
             if self._spare.is_needed:
                 self._spare.release()
             following = base + self._log.segments.segment_bytes
             if following > self._dispatched():
                 self._save_soon()
-                return False
+                self.gauge.hurry()
+                return True
             if not await self._before_removal(following):
                 self._requested_checks += at_any_hour and is_regular
-                return True
+                return False
             if self._flushed is not None:
                 await self._flushed()  # else a power loss could take both the copies and the file
             if not self._remove(base):
-                return True
+                return False
             self._forced.removed(excess, needed - (following - base), self._host.mono_ms())
             await self._pause(self._config.delete_commit_log_files_interval_ms / 1000)
             self.gauge.measure()
-        return False
+        return True
 
     def _due(self, excess_bytes: int, *, at_any_hour: bool) -> int | None:
         """Start of the oldest file if it has expired."""

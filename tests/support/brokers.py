@@ -299,7 +299,7 @@ async def crash(app: BrokerApp) -> None:
     tasks = [
         *app.registrar._tasks.values(),
         service_of(app, Exports)._task,
-        *app.replica._retaining,
+        app.replica._retaining,
         app.engine.index._task if app.engine.index else None,
         dispatcher._task,
         dispatcher._flush_task,

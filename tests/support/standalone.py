@@ -254,7 +254,7 @@ async def kill_master(master: StandaloneEngine) -> None:
     tasks = [
         *(task for save in saves for task in (save._running, save._next)),
         master._keeping,
-        *master._retention._tasks,
+        master._retention._task,
         master.index._task if master.index else None,
         dispatcher._task,
         *master._trimming,
