@@ -144,7 +144,8 @@ class DeliveryServices(BrokerService):
     async def _waiting_queues(self) -> Iterable[WaitingQueue]:
         await self.delayed.ready()
         await self.popped.ready()
-        return chain(self.delayed.waiting_queues(), self._unread.waiting_queues())
+        held = [*self.delayed.waiting_queues(), self.transactions.waiting_queue()]
+        return chain(held, self._unread.waiting_queues())
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Pass new messages to the services. This sees every message, so it must be cheap."""

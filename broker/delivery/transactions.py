@@ -32,6 +32,7 @@ from .late_commits import LateCommits
 from .leader_service import LeaderService
 from .open_transactions import OpenTransactions, Transaction
 from .transaction_ends import EndRequest, TransactionEnds
+from .waiting_count import WaitingQueue
 
 log = logging.getLogger(__name__)
 
@@ -101,6 +102,11 @@ class TransactionService(LeaderService):
     def arrived(self, arrivals: Arrivals | None) -> None:
         if arrivals is not None and HALVES in arrivals:
             self._changed.set()
+
+    def waiting_queue(self) -> WaitingQueue:
+        """Return the half messages of open transactions, as if they were the last ones."""
+        first = self._reader.max_offset(*HALVES) - len(self._open.by_key)
+        return WaitingQueue(HALVES, first, is_delayed=True)
 
     def end(self, request: EndRequest) -> None:
         """Commit a transaction, roll it back, or renew it."""

@@ -24,7 +24,7 @@ ReadDisks = Callable[[], Sequence[DiskUse]]
 # The next measurement follows when the log has grown by this share of the room before a limit. Near
 # one, it follows after a share of a log file, or after so many bytes.
 _SHARE_OF_ROOM, _SHARE_OF_FILE, _STEP_BYTES = 1 / 8, 1 / 16, 1 << 20
-# Pauses between checks that do not wait for `cleanResourceInterval`.
+# Pauses between checks that do not wait for `cleanResourceInterval`, unless the log grows.
 _SHORTEST_PAUSE_S: Final = 0.05
 _BLOCKED_PAUSE_S: Final = 0.5
 # Tools also warn if the free space is less than this multiple of a limit.
@@ -85,7 +85,7 @@ class DiskGauge:
         self.listeners: list[Callable[[], None]] = []
         self._refusal: str | None = None
         self._uses_reserve = False
-        self._is_urgent = asyncio.Event()
+        self._is_urgent, self._has_grown = asyncio.Event(), asyncio.Event()
 
     @property
     def log_bytes(self) -> int:
@@ -160,8 +160,8 @@ class DiskGauge:
             reason = (
                 f"the broker's disk is {self.use.ratio:.1%} full, and the rest is reserved for the"
                 f" delivery of {waiting.number} messages ({bytes_text(waiting.size)}) that are"
-                " delayed, or that keep.unread.for keeps. Let their consumers work, or free some"
-                " space there"
+                " delayed, in open transactions, or kept by keep.unread.for. Let their consumers"
+                " work, or free some space there"
             )
         if reason and not self._refusal:
             log.error("sends are refused from now on: %s", reason)
@@ -175,6 +175,7 @@ class DiskGauge:
         """Measure in the next loop iteration; call it when the log has reached `due_pos`."""
         self.due_pos = math.inf
         asyncio.get_running_loop().call_soon(self.measure)
+        self._has_grown.set()
 
     def hurry(self) -> None:
         """Let `repeat` run a check soon."""
@@ -192,10 +193,11 @@ class DiskGauge:
         while True:
             due_s = regular_s + self._config.clean_resource_interval_ms / 1000
             if self._is_urgent.is_set():
-                await asyncio.sleep(min(pause_s, due_s - now_s()))
+                await wait_up_to(min(pause_s, due_s - now_s()), self._has_grown.wait())
             await wait_up_to(due_s - now_s(), self._is_urgent.wait())
             is_regular = now_s() >= due_s or not self._is_urgent.is_set()
             self._is_urgent.clear()
+            self._has_grown.clear()
             self.measure()
             try:
                 pause_s = _SHORTEST_PAUSE_S if await check(is_regular) else _BLOCKED_PAUSE_S

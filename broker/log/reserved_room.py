@@ -1,6 +1,6 @@
 """The disk space that waiting messages reserve, so that a full disk can drain. No I/O.
 
-Waiting messages are those that outlast their log file: delayed ones, and those that
+Waiting messages are those that outlast their log file: delayed and half messages, and those that
 `keep.unread.for` keeps. Reserved room refuses sends, and never causes the removal of a file.
 
 - They may take only a part of the log. So a forced removal always finds other records to drop, and

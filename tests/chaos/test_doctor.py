@@ -7,7 +7,6 @@ import re
 import shlex
 import shutil
 import socket
-import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -22,6 +21,7 @@ from ledgermq.admin.mqadmin import cli
 from tests.chaos.field import LAYOUT, WRAP
 from tests.support import wait_until
 from tests.support.cluster import GROUP, ROOT, Cluster, Node, PythonLauncher
+from tests.support.disks import small_disk
 from tests.support.masters import Masters
 
 pytestmark = pytest.mark.chaos
@@ -110,17 +110,11 @@ def nearly_full(cluster: Cluster, node: Node) -> Iterator[None]:
     store = node.folder / "store"
     cluster.kill9(node)
     shutil.rmtree(store)  # it cannot return: the group fences it once the small one has caught up
-    store.mkdir()
-    options = ["-t", "tmpfs", "-o", "size=500m", "doctor", str(store)]
-    if os.geteuid() or subprocess.run(["mount", *options], check=False).returncode:
-        pytest.skip("needs the right to mount a small disk")
-    try:
+    with small_disk(store, 500 << 20):
         (store / "ballast").write_bytes(bytes(400 << 20))
         cluster.spawn(node)
         yield
-    finally:
         cluster.kill9(node)
-        subprocess.run(["umount", str(store)], check=True)
     cluster.spawn(node)
 
 

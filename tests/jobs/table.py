@@ -49,6 +49,7 @@ _SPLIT = {
     "tests/drill/kubernetes/test_pods.py": 3,
     "tests/chaos/test_payments.py": 3,
     "tests/chaos/test_grpc.py": 3,
+    "tests/chaos/test_full_disks.py": 2,
     "tests/chaos/workers/test_promises.py": 3,
     "tests/interop/workers/test_table.py": 3,
     "tests/chaos/test_orders.py": 3,

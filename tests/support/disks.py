@@ -2,6 +2,7 @@
 
 import errno
 import os
+import subprocess
 import tempfile
 import threading
 from collections.abc import Callable, Collection, Iterator
@@ -10,6 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import pytest
 
 from ledgermq.broker.log.disk_limits import DiskUse
 from ledgermq.dledger.disk import OsDisk, gather_cached
@@ -30,6 +33,19 @@ def fresh_folder() -> Iterator[Path]:
     memory = Path("/dev/shm")
     with tempfile.TemporaryDirectory(dir=memory if os.access(memory, os.W_OK) else None) as name:
         yield Path(name)
+
+
+@contextmanager
+def small_disk(folder: Path, size: int) -> Iterator[None]:
+    """Mount a file system of so many bytes at a new folder; skip the test without that right."""
+    folder.mkdir()
+    options = ["-t", "tmpfs", "-o", f"size={size}", "small", str(folder)]
+    if os.geteuid() or subprocess.run(["mount", *options], check=False).returncode:
+        pytest.skip("needs the right to mount a small disk")
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "-l", str(folder)], check=True)
 
 
 def disk_at(used_ratio: float, size: int = 1_000_000_000) -> list[DiskUse]:

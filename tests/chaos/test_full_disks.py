@@ -1,0 +1,220 @@
+"""Real brokers on small disks that really run out. Mounting them needs root."""
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from itertools import count
+
+import pytest
+
+from ledgermq import Admin, ClientError, Consumer, Producer, SimpleConsumer
+from ledgermq.base.tasks import cancel_all
+from tests.support import until
+from tests.support.cluster import ROOT, Cluster
+from tests.support.disks import small_disk
+from tests.support.masters import Masters
+
+pytestmark = pytest.mark.chaos
+
+FILE_BYTES = 512 << 10
+CONF = {
+    "mappedFileSizeCommitLog": FILE_BYTES,
+    "mappedFileSizeConsumeQueue": 4000,
+    "maxMessageSize": 100_000,
+    "maxHashSlotNum": 1000,
+    "maxIndexNum": 5000,
+    "flushDiskType": "SYNC_FLUSH",
+}
+both = pytest.mark.parametrize("nodes", [3, 1], ids=["group", "master"])
+
+
+@contextmanager
+def brokers(folder, nodes, files=(20, 20, 20), **keys):
+    conf = {key: str(value) for key, value in (CONF | keys).items()}
+    is_group = nodes > 1
+    cluster = (
+        Cluster(folder, extra_conf=conf)
+        if is_group
+        else Masters(folder, ["broker-a"], extra_conf=conf)
+    )
+    with ExitStack() as stack:
+        for node, size in zip(cluster.nodes, files, strict=False):
+            stack.enter_context(small_disk(node.folder / "store", size * FILE_BYTES))
+        yield stack.enter_context(cluster)
+
+
+def used(cluster):
+    found = (shutil.disk_usage(node.folder / "store") for node in cluster.nodes)
+    return max(usage.used / usage.total for usage in found)
+
+
+async def create(cluster, *topics, kept=False):
+    async with Admin(cluster.name_server) as admin:
+        for topic in topics:
+            attributes = {"keep.unread.for": topic.lower()} if kept else None
+            await admin.create_topic(topic, queues=4, attributes=attributes)
+
+
+async def fill(cluster, topic, size, up_to=2.0, *, keyed=False, **options):
+    """Send until the disk is so full, or refuses sends; return the acknowledged numbers."""
+    sent, numbers = set(), count()
+
+    async def send():
+        with suppress(ClientError):
+            while used(cluster) < up_to:
+                n = next(numbers)
+                key = str(n % 50) if keyed else None
+                await producer.send(topic, n.to_bytes(4) + os.urandom(size), key=key, **options)
+                sent.add(n)
+
+    async with Producer("shop", cluster.name_server) as producer:
+        await asyncio.gather(*(send() for _ in range(8)))
+    return sent
+
+
+async def drain(cluster, topic, sent, kind=SimpleConsumer, halfway=None, **options):
+    missing = set(sent)
+
+    async def handle(message):
+        missing.discard(int.from_bytes(message.body[:4]))
+
+    async def pop_singly():
+        while True:
+            with suppress(ClientError):
+                for message in await consumer.receive(1, timeout=1, invisible=10):
+                    await consumer.ack(message)
+                    await handle(message)
+
+    async with kind(
+        topic.lower(), topic, cluster.name_server, start="earliest", **options
+    ) as consumer:
+        is_plain = kind is SimpleConsumer and not (options or halfway)
+        work = [pop_singly() for _ in range(4)] if is_plain else [consumer.run(handle)]
+        tasks = list(map(asyncio.create_task, work))
+        try:
+            while left := len(missing):
+                what = f"one of {left} messages of {len(sent)}, at {used(cluster):.0%}"
+                await until(lambda left=left: len(missing) < left, 70, what)
+                if halfway and left < len(sent) // 2:
+                    halfway = await asyncio.to_thread(halfway)
+        finally:
+            await cancel_all(*tasks)
+
+
+async def takes_sends(cluster):
+    async def send():
+        with suppress(ClientError):
+            return await producer.send("Probe", bytes(3000))
+
+    async with Producer("shop", cluster.name_server) as producer:
+        await until(send, 45, f"a send, at {used(cluster):.0%}")
+
+
+@both
+@pytest.mark.parametrize("size", [20, 500, 20_000])
+async def test_kept_messages_fill_the_disk_and_drain(tmp_path, nodes, size):
+    with brokers(tmp_path, nodes) as cluster:
+        await create(cluster, "Tasks", kept=True)
+        sent = await fill(cluster, "Tasks", size)
+        assert len(sent) * max(size + 300, 1024) > 12 * FILE_BYTES
+        await drain(cluster, "Tasks", sent)
+        await takes_sends(cluster)
+
+
+@both
+@pytest.mark.parametrize("forcibly", [True, False])
+@pytest.mark.parametrize(("kind", "size"), [(SimpleConsumer, 300), (Consumer, 8000)])
+async def test_delayed_messages_fill_the_disk_and_drain(tmp_path, nodes, forcibly, kind, size):
+    with brokers(tmp_path, nodes, [10] * 3, cleanFileForciblyEnable=forcibly) as cluster:
+        await create(cluster, "Tasks")
+        due = datetime.now(UTC) + timedelta(seconds=20)
+        await drain(cluster, "Tasks", await fill(cluster, "Tasks", size, deliver_at=due), kind)
+
+
+@both
+async def test_workers_drain_behind_the_backlog_of_absent_ones(tmp_path, nodes):
+    with brokers(tmp_path, nodes) as cluster:
+        await create(cluster, "Reports", "Tasks", kept=True)
+        reports = await fill(cluster, "Reports", 2000, 0.45)
+        await drain(cluster, "Tasks", await fill(cluster, "Tasks", 700))
+        await takes_sends(cluster)
+        await drain(cluster, "Reports", reports)
+
+
+@pytest.mark.parametrize("options", [{}, {"ordered": True}], ids=["unordered", "by key"])
+async def test_a_drain_survives_its_leader(tmp_path, options):
+    with brokers(tmp_path, 3) as cluster:
+        await create(cluster, "Tasks", kept=True)
+        sent = await fill(cluster, "Tasks", 1000, keyed=True)
+        await drain(
+            cluster, "Tasks", sent, halfway=lambda: cluster.kill9(cluster.leader()), **options
+        )
+        await takes_sends(cluster)
+
+
+@both
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_brokers_free_a_disk_whose_last_bytes_another_program_takes(
+    tmp_path, nodes, restarts
+):
+    with brokers(tmp_path, nodes, [80] * 3, mappedFileSizeCommitLog=4 << 20) as cluster:
+        await create(cluster, "Clicks", "Probe")
+        await create(cluster, "Tasks", kept=True)
+        async with Producer("shop", cluster.name_server) as producer:
+            await producer.send("Tasks", bytes(4))
+        await fill(cluster, "Clicks", 50_000, 0.75)
+        for node in cluster.nodes if restarts else ():
+            cluster.kill9(node)
+        for node in cluster.nodes:
+            with pytest.raises(OSError, match="No space"):
+                (node.folder / "store/other").write_bytes(bytes(40 << 20))
+            if restarts:
+                cluster.spawn(node)
+        await until(lambda: used(cluster) < 0.86, 45, "the removal")
+        await takes_sends(cluster)
+        assert used(cluster) > 0.7
+        await drain(cluster, "Tasks", {0})
+
+
+@pytest.mark.parametrize(
+    ("nodes", "files", "files_per_s"),
+    [(3, [20] * 3, 2), (1, [20], 2), (3, [200, 20, 20], 0.5)],
+    ids=["group", "master", "small followers"],
+)
+async def test_a_fast_writer_is_not_refused_and_the_log_stays_long(
+    tmp_path, nodes, files, files_per_s
+):
+    with brokers(tmp_path, nodes, files, preferredLeaderId="n0") as cluster:
+        await create(cluster, "Clicks")
+        await fill(cluster, "Clicks", 50_000, 0.8)
+        seen, end_s = [], time.monotonic() + 40
+        async with Producer("shop", cluster.name_server, retries=0) as producer:
+            if files[0] > files[-1]:
+                await until(lambda: cluster.leader() is cluster.nodes[0], 60, "the large disk")
+            while time.monotonic() < end_s:
+                await producer.send("Clicks", os.urandom(FILE_BYTES // 10))
+                await asyncio.sleep(0.1 / files_per_s)
+                seen.append(used(cluster))
+        assert min(seen) > 0.72
+
+
+@pytest.mark.parametrize("command", ["demo", "chaos"])
+def test_no_drill_passes_on_a_disk_that_takes_no_message(tmp_path, command):
+    with small_disk(folder := tmp_path / "d", 1000 << 20):
+        (folder / "photos").write_bytes(bytes(910 << 20))
+        done = subprocess.run(
+            [sys.executable, "-m", "ledgermq", command],
+            cwd=tmp_path,
+            env=os.environ | {"TMPDIR": str(folder), "PYTHONPATH": str(ROOT)},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+    assert done.returncode == 1
+    assert "No send was acknowledged before" in done.stderr
+    assert "set diskSpaceEnoughFreeBytes" in done.stderr
