@@ -372,3 +372,9 @@ def _number(properties: Mapping[str, str], name: str) -> int:
     except ValueError:
         shown = shortened(repr(text), _SHOWN_CHARS)
         raise PeerError(ResponseCode.MESSAGE_ILLEGAL, f"{name}={shown} is no number") from None
+
+
+def copies_left(queue: QueueKey) -> int:
+    """Return how many copies bring a message from a queue to its topic, without any removal."""
+    topic, queue_id = queue
+    return queue_id // WHEEL_SPANS + 1 if topic == WHEEL_TOPIC else 1

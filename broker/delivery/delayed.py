@@ -10,8 +10,10 @@ offset at which the message has waited, see `internal_queues.py`.
 
 import asyncio
 import logging
+from bisect import bisect_right
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Final
 
 from msgspec import structs
@@ -29,7 +31,7 @@ from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.names import SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPIC
 
 from .clock_steps import ClockSteps
-from .delay_rules import DelayRules, QueueKey, unpack_source
+from .delay_rules import DelayRules, QueueKey, copies_left, unpack_source
 from .internal_queues import InternalQueues, NotStoredError
 from .leader_service import LeaderService
 from .recalls import Recalls, read_recall
@@ -116,7 +118,9 @@ class DelayedMessages(LeaderService):
 
     def waiting_queues(self) -> list[WaitingQueue]:
         """Return the queues with undelivered messages."""
-        return [WaitingQueue(q, self._queues.offset(q), is_delayed=True) for q in self._wake_ms]
+        return [
+            WaitingQueue(q, self._queues.offset(q), copies=copies_left(q)) for q in self._wake_ms
+        ]
 
     async def describe(self) -> str:
         """Return the number and the last due time of the waiting messages, for operators.
@@ -304,6 +308,9 @@ class DelayedMessages(LeaderService):
             return self._removal_pos
         if only_old and found[0].pos >= self._removal_pos:
             return self._removal_pos
+        # One batch must not take the room that the copies of the oldest file need.
+        sizes = list(accumulate(len(s.message.body) + len(s.message.properties) for s in found))
+        del found[max(bisect_right(sizes, self._queues.gauge.step_bytes), 1) :]
         await self._recalls.read()
         # Do this even if nothing is due, so that the stored position never gets too old. No other
         # task runs from here to the append, so no recall is accepted in between.

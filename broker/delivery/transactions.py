@@ -106,7 +106,7 @@ class TransactionService(LeaderService):
     def waiting_queue(self) -> WaitingQueue:
         """Return the half messages of open transactions, as if they were the last ones."""
         first = self._reader.max_offset(*HALVES) - len(self._open.by_key)
-        return WaitingQueue(HALVES, first, is_delayed=True)
+        return WaitingQueue(HALVES, first, copies=1)
 
     def end(self, request: EndRequest) -> None:
         """Commit a transaction, roll it back, or renew it."""

@@ -34,13 +34,13 @@ class WaitingQueue(NamedTuple):
     Attributes:
         first: all messages from this offset on wait.
         growth: the bytes that a copy adds to each.
-        is_delayed: a copy brings each to its topic.
+        copies: so many bring each to its topic.
     """
 
     key: QueueKey
     first: int
     growth: int = 0
-    is_delayed: bool = False
+    copies: int = 0
 
 
 class _Span(NamedTuple):
@@ -87,14 +87,14 @@ class WaitingCount(LeaderTask):
     async def _round(self) -> None:
         found: list[Waiting] = []
         known, self._spans = self._spans, {}
-        for key, start, growth, is_delayed in await self._queues():
+        for key, start, growth, copies in await self._queues():
             queue = self._reader.queue(*key)
             first = max(start, queue.min_offset)
             number, size = max(queue.max_offset - first, 0), 0
             if number:
                 spans = self._spans[queue] = known.get(queue, deque())
                 size = await self._size(key, spans, first, first + number) + number * HEADER_BYTES
-            found.append(Waiting(number, size, number * growth, size * is_delayed))
+            found.append(Waiting(number, size, number * growth, size * copies))
             await budget.pause()
         self._gauge.reserve_for(Waiting(*map(sum, zip(*found, strict=True))))
         await asyncio.sleep(len(found) * _PAUSE_S)

@@ -64,7 +64,7 @@ class DiskGauge:
         spare_bytes: the size of the spare file, which causes no removal.
         rescue_bytes: how much may still be copied out of old log files on a disk without any
             reserve. Otherwise a single waiting message would keep the disk full.
-        due_pos: the log position at which the next measurement is due.
+        step_bytes, due_pos: the growth of the log until the next measurement, and its end then.
         listeners: are called after each measurement.
     """
 
@@ -80,8 +80,7 @@ class DiskGauge:
         self.is_full = self.is_short = False
         self.waiting = Waiting()
         self.rescue_bytes = self.spare_bytes = 0
-        self.due_pos = math.inf
-        self._measured_pos = math.inf
+        self.step_bytes = self.due_pos = self._measured_pos = math.inf
         self.listeners: list[Callable[[], None]] = []
         self._refusal: str | None = None
         self._uses_reserve = False
@@ -152,7 +151,8 @@ class DiskGauge:
         else:
             room = waiting.room_beside_log(limits, free)
         step = _SHARE_OF_ROOM * min(room, free - max(limits.forced, limits.full))
-        self.due_pos = self._measured_pos + max(step, min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES))
+        self.step_bytes = max(step, min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES))
+        self.due_pos = self._measured_pos + self.step_bytes
         reason = None
         if self.is_full:
             reason = full_text(self._config, self.use)

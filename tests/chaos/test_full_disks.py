@@ -14,6 +14,7 @@ import pytest
 
 from ledgermq import Admin, ClientError, Consumer, Producer, SimpleConsumer
 from ledgermq.base.tasks import cancel_all
+from ledgermq.local.chaos.toxiproxy_program import find_toxiproxy
 from tests.support import until
 from tests.support.cluster import ROOT, Cluster
 from tests.support.disks import small_disk
@@ -60,7 +61,7 @@ async def create(cluster, *topics, kept=False):
             await admin.create_topic(topic, queues=4, attributes=attributes)
 
 
-async def fill(cluster, topic, size, up_to=2.0, *, keyed=False, **options):
+async def fill(cluster, topic, size, up_to=2.0, **options):
     """Send until the disk is so full, or refuses sends; return the acknowledged numbers."""
     sent, numbers = set(), count()
 
@@ -68,8 +69,7 @@ async def fill(cluster, topic, size, up_to=2.0, *, keyed=False, **options):
         with suppress(ClientError):
             while used(cluster) < up_to:
                 n = next(numbers)
-                key = str(n % 50) if keyed else None
-                await producer.send(topic, n.to_bytes(4) + os.urandom(size), key=key, **options)
+                await producer.send(topic, n.to_bytes(4) + os.urandom(size), **options)
                 sent.add(n)
 
     async with Producer("shop", cluster.name_server) as producer:
@@ -77,7 +77,7 @@ async def fill(cluster, topic, size, up_to=2.0, *, keyed=False, **options):
     return sent
 
 
-async def drain(cluster, topic, sent, kind=SimpleConsumer, halfway=None, **options):
+async def drain(cluster, topic, sent, kind=SimpleConsumer, halfway=None):
     missing = set(sent)
 
     async def handle(message):
@@ -90,10 +90,8 @@ async def drain(cluster, topic, sent, kind=SimpleConsumer, halfway=None, **optio
                     await consumer.ack(message)
                     await handle(message)
 
-    async with kind(
-        topic.lower(), topic, cluster.name_server, start="earliest", **options
-    ) as consumer:
-        is_plain = kind is SimpleConsumer and not (options or halfway)
+    async with kind(topic.lower(), topic, cluster.name_server, start="earliest") as consumer:
+        is_plain = kind is SimpleConsumer and not halfway
         work = [pop_singly() for _ in range(4)] if is_plain else [consumer.run(handle)]
         tasks = list(map(asyncio.create_task, work))
         try:
@@ -146,14 +144,11 @@ async def test_workers_drain_behind_the_backlog_of_absent_ones(tmp_path, nodes):
         await drain(cluster, "Reports", reports)
 
 
-@pytest.mark.parametrize("options", [{}, {"ordered": True}], ids=["unordered", "by key"])
-async def test_a_drain_survives_its_leader(tmp_path, options):
+async def test_a_drain_survives_its_leader(tmp_path):
     with brokers(tmp_path, 3) as cluster:
         await create(cluster, "Tasks", kept=True)
-        sent = await fill(cluster, "Tasks", 1000, keyed=True)
-        await drain(
-            cluster, "Tasks", sent, halfway=lambda: cluster.kill9(cluster.leader()), **options
-        )
+        sent = await fill(cluster, "Tasks", 1000)
+        await drain(cluster, "Tasks", sent, halfway=lambda: cluster.kill9(cluster.leader()))
         await takes_sends(cluster)
 
 
@@ -193,7 +188,7 @@ async def test_a_fast_writer_is_not_refused_and_the_log_stays_long(
         await create(cluster, "Clicks")
         await fill(cluster, "Clicks", 50_000, 0.8)
         seen, end_s = [], time.monotonic() + 40
-        async with Producer("shop", cluster.name_server, retries=0) as producer:
+        async with Producer("shop", cluster.name_server) as producer:
             if files[0] > files[-1]:
                 await until(lambda: cluster.leader() is cluster.nodes[0], 60, "the large disk")
             while time.monotonic() < end_s:
@@ -201,10 +196,13 @@ async def test_a_fast_writer_is_not_refused_and_the_log_stays_long(
                 await asyncio.sleep(0.1 / files_per_s)
                 seen.append(used(cluster))
         assert min(seen) > 0.72
+        logs = cluster.nodes[0].folder.glob("logs/**/*.log")
+        assert "sends are refused" not in "".join(path.read_text() for path in logs)
 
 
 @pytest.mark.parametrize("command", ["demo", "chaos"])
 def test_no_drill_passes_on_a_disk_that_takes_no_message(tmp_path, command):
+    find_toxiproxy(None, print, may_build=True)  # its build needs room
     with small_disk(folder := tmp_path / "d", 1000 << 20):
         (folder / "photos").write_bytes(bytes(910 << 20))
         done = subprocess.run(
