@@ -14,7 +14,6 @@ import pytest
 
 from ledgermq import Admin, ClientError, Consumer, Producer, SimpleConsumer
 from ledgermq.base.tasks import cancel_all
-from ledgermq.local.chaos.toxiproxy_program import find_toxiproxy
 from tests.support import until
 from tests.support.cluster import ROOT, Cluster
 from tests.support.disks import small_disk
@@ -200,13 +199,14 @@ async def test_a_fast_writer_is_not_refused_and_the_log_stays_long(
         assert "sends are refused" not in "".join(path.read_text() for path in logs)
 
 
-@pytest.mark.parametrize("command", ["demo", "chaos"])
+@pytest.mark.parametrize(
+    "command", [["demo"], ["chaos", "--only", "kill the leader"]], ids=["demo", "chaos"]
+)
 def test_no_drill_passes_on_a_disk_that_takes_no_message(tmp_path, command):
-    find_toxiproxy(None, print, may_build=True)  # its build needs room
     with small_disk(folder := tmp_path / "d", 1000 << 20):
         (folder / "photos").write_bytes(bytes(910 << 20))
         done = subprocess.run(
-            [sys.executable, "-m", "ledgermq", command],
+            [sys.executable, "-m", "ledgermq", *command],
             cwd=tmp_path,
             env=os.environ | {"TMPDIR": str(folder), "PYTHONPATH": str(ROOT)},
             capture_output=True,

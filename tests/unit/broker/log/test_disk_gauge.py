@@ -9,6 +9,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.disk_gauge import DiskGauge, read_disks
 from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse, reported_excess, reported_percent
 from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
+from ledgermq.broker.log.reserved_room import Waiting
 from ledgermq.local.confs import ENOUGH_FREE_BYTES
 from tests.support.disks import disk_at
 
@@ -115,3 +116,26 @@ def test_a_measurement_counts_once_it_reflects_the_last_removal(now, waited_ms, 
     forced = ForcedRemoval()
     forced.removed(Excess(30, 30, 0), 30 - 100, 0)
     assert forced.needed_bytes(now, waited_ms, is_pending=is_pending) == needed
+
+
+@pytest.mark.parametrize(
+    ("waiting", "free_gib", "forcibly", "takes_sends", "takes_copies"),
+    [
+        pytest.param(Waiting(5_000_000, 5 * GIB), 2.5, True, True, True, id="among other records"),
+        pytest.param(Waiting(1000, 14 * GIB), 6, True, True, True, id="below the limit"),
+        pytest.param(Waiting(1000, 15 * GIB), 5, True, False, True, id="most of the log"),
+        pytest.param(Waiting(16 << 20, 4 * GIB), 16, True, False, True, id="many notes"),
+        pytest.param(Waiting(9 << 20, 9 * GIB, GIB), 2.5, True, False, False, id="longer copies"),
+        pytest.param(Waiting(9 << 20, 9 * GIB), 10, False, False, True, id="no file may go"),
+    ],
+)
+def test_waiting_messages_reserve_room_and_cause_no_removal(
+    waiting, free_gib, forcibly, takes_sends, takes_copies
+):
+    gauge = gauge_of(
+        lambda: [disk(20, free_gib)], 20 - free_gib, clean_file_forcibly_enable=forcibly
+    )
+    excess = gauge.excess
+    gauge.reserve_for(waiting)
+    assert (not gauge.refusal(), not gauge.refusal(is_send=False)) == (takes_sends, takes_copies)
+    assert (gauge.excess, gauge.is_full) == (excess, False)
