@@ -72,11 +72,9 @@ async def add_consumer_groups(
             figures.gauge(
                 "ledgermq_consumer_stuck_key", "1 for each of the oldest stuck keys", keys
             )
-    figures.gauge(
-        "ledgermq_consumer_removed_messages",
-        "Unread messages that retention has removed, until an hour after the last; filters ignored",
-        await watch.removed.samples(),
-    )
+    if removed := await watch.removed.samples():
+        meaning = "Upper bound of the unread messages that retention has recently removed"
+        figures.gauge("ledgermq_consumer_removed_messages", meaning, removed)
     rows = await _Scrape(watch, reader).rows()
     for kind, meaning, value in _GAUGES:
         # RocketMQ 5.2 to 5.3.3 append the unit, 5.1 does not.

@@ -19,6 +19,7 @@ SETTINGS = replace(QUIET, clients=True, clean_forcibly=True, fault_ms=600)
 
 
 @pytest.mark.thorough
+@pytest.mark.traceback("this node stops: ")  # the rules check that a fault has caused it
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("size", [50, 700, 3000])
 @pytest.mark.parametrize("kind", ["unread", "delayed"])
