@@ -1,5 +1,7 @@
 """Real brokers on small disks that really run out. Mounting them needs root."""
 
+# mypy: allow-untyped-defs, allow-untyped-calls, no-check-untyped-defs
+
 import asyncio
 import os
 import shutil
