@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from ledgermq.base.net.open_files import raise_file_limit
+from tests.support.postgres import PG_CTL
 
 pytest_plugins = ["tests.support.staggering", "tests.support.tracebacks"]
 
@@ -32,6 +33,7 @@ _PROGRAMS = {
     "browser": os.environ.get("CHROMIUM") or "chromium",
     "redis": "redis-server",
     "minio": "minio",
+    "postgres": PG_CTL,
 }
 
 for _name in [name for name in os.environ if _PRODUCT_VARIABLES.fullmatch(name)]:

@@ -1,4 +1,4 @@
-"""The FastAPI and Django examples, under their web servers and on a real cluster."""
+"""The FastAPI examples, under their web server and on a real cluster."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,7 +33,3 @@ def test_fastapi_of_the_guide(capfd: pytest.CaptureFixture[str]) -> None:
     blocks = blocks_of(ROOT / "docs" / "python.md")
     [block] = [block for block in blocks if block.text.startswith("# web.py")]
     web_apps.check_fastapi_of_the_guide(block, capfd)
-
-
-def test_django(cluster: testing.SyncCluster) -> None:
-    web_apps.check_django(EXAMPLES, cluster)

@@ -1,6 +1,7 @@
 """Runs the FastAPI and Django programs under their web servers; NAMESRV_ADDR names the cluster."""
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import pytest
 
 from ledgermq import sync, testing
 from tests.support import free_ports, wait_until
+from tests.support.postgres import postgres
 from tests.unit.docs.blocks import Block
 
 
@@ -86,6 +88,12 @@ def check_fastapi_of_the_guide(block: Block, capfd: pytest.CaptureFixture[str]) 
 
 
 def check_django(examples: Path, cluster: testing.SyncCluster) -> None:
+    """Run a release's example. Up to 0.6.0, it used SQLite and had no tests of its own."""
+    if (examples / "django_app" / "pytest.ini").exists():
+        with postgres() as server:
+            command, env = [sys.executable, "-m", "pytest"], os.environ | server.variables
+            subprocess.run(command, cwd=examples / "django_app", env=env, check=True, timeout=300)
+        return
     _create_topic()
     [port] = free_ports(1)
     manage = examples / "django_app" / "manage.py"

@@ -1,25 +1,48 @@
-"""The message's body, and the producer of this process."""
+"""The message's body, the transaction check, and the producer of this process."""
 
 import atexit
 import functools
+import logging
 import threading
 
-from pydantic import BaseModel, PositiveInt
+from django import db
+from django.db.transaction import atomic
+from pydantic import BaseModel, Field
 
-from ledgermq import sync
+from ledgermq import MessageExt, sync
 
+from .models import Outcome
+
+log = logging.getLogger(__name__)
 _lock = threading.Lock()
 
 
-class Order(BaseModel):
+class OrderBody(BaseModel):
     """The body of the HTTP request and of the message."""
 
-    id: int
-    item: str
-    quantity: PositiveInt
+    id: int = Field(ge=0, lt=2**63)
+    item: str = Field(pattern=r"^[\w -]{1,100}$")
+    quantity: int = Field(gt=0, lt=2**31)
 
 
-def get_producer() -> sync.Producer:
+def check(message: MessageExt) -> bool | None:
+    """Tell the broker whether a message's order is committed. After False, it never will be."""
+    try:
+        with atomic(), db.connection.cursor() as cursor:
+            # The insert waits for a view that has inserted the same key.
+            cursor.execute("SET LOCAL lock_timeout = '2s'")
+            outcome, _ = Outcome.objects.get_or_create(
+                msg_id=message.msg_id, defaults={"is_committed": False}
+            )
+        return bool(outcome.is_committed)
+    except db.Error as error:
+        log.warning("the broker must ask again for message %s: %s", message.msg_id, error)
+        return None
+    finally:
+        db.close_old_connections()
+
+
+def get_producer() -> sync.TransactionProducer:
     """Return the producer that all threads share.
 
     The first request starts it. At import time the web server may not have forked yet, and a
@@ -30,7 +53,8 @@ def get_producer() -> sync.Producer:
 
 
 @functools.cache
-def _started_producer() -> sync.Producer:
-    producer = sync.Producer("shop", serializer=Order.model_dump_json).start()
+def _started_producer() -> sync.TransactionProducer:
+    producer = sync.TransactionProducer("shop", check=check, serializer=OrderBody.model_dump_json)
+    producer.start()
     atexit.register(producer.close)
     return producer

@@ -1,11 +1,32 @@
-"""What the worker stores."""
+"""The view writes `Order` and `Outcome`; the worker writes `Reservation` and `Stock`."""
 
 from django.db import models
 
 
-class Reservation(models.Model):
-    """The stock that is reserved for one order."""
+class Order(models.Model):
+    """An accepted order. The customer chooses its id, and so can repeat a request."""
 
     id = models.BigIntegerField(primary_key=True)
     item = models.TextField()
     quantity = models.PositiveIntegerField()
+
+
+class Outcome(models.Model):
+    """The outcome of a message's transaction. The first insert wins: the view's or the check's."""
+
+    msg_id = models.TextField(primary_key=True)
+    is_committed = models.BooleanField()
+    created = models.DateTimeField(auto_now_add=True)
+
+
+class Reservation(models.Model):
+    """Records that an order is handled; the order's id is the idempotency key."""
+
+    order_id = models.BigIntegerField(primary_key=True)
+
+
+class Stock(models.Model):
+    """The unreserved quantity of an item; the database refuses a negative one."""
+
+    item = models.TextField(primary_key=True)
+    available = models.PositiveIntegerField()

@@ -1,7 +1,22 @@
-"""The minimum for a trial on this machine."""
+"""The settings; PGHOST, PGPORT, PGUSER and PGPASSWORD name the PostgreSQL server."""
 
 SECRET_KEY = "only for this example"
 ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
 INSTALLED_APPS = ["shop"]
 ROOT_URLCONF = "shop.views"
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite3"}}
+TIME_ZONE = "UTC"
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": "shop",
+        # A thread cannot be cancelled, so the database calls need timeouts of their own.
+        "OPTIONS": {"connect_timeout": 5, "options": "-c statement_timeout=30s"},
+    }
+}
+LOGGING = {
+    "version": 1,
+    "disable_existing_loggers": False,
+    "formatters": {"line": {"format": "%(asctime)s %(levelname)s %(name)s: %(message)s"}},
+    "handlers": {"stderr": {"class": "logging.StreamHandler", "formatter": "line"}},
+    "root": {"handlers": ["stderr"], "level": "INFO"},
+}

@@ -1,5 +1,9 @@
 """The views and their URLs."""
 
+import logging
+
+from django import db
+from django.db.transaction import atomic
 from django.forms.models import model_to_dict
 from django.http import HttpRequest, JsonResponse
 from django.shortcuts import get_object_or_404
@@ -9,26 +13,45 @@ from pydantic import ValidationError
 
 from ledgermq import ClientError
 
-from .messaging import Order, get_producer
-from .models import Reservation
+from .messaging import OrderBody, get_producer
+from .models import Order, Outcome, Reservation
+
+log = logging.getLogger(__name__)
+
+
+def store(body: OrderBody) -> OrderBody:
+    """Commit a new order together with its message; return the stored order with that id."""
+    # The database must commit first. `durable` refuses an outer transaction, as of ATOMIC_REQUESTS.
+    with get_producer().begin("Orders", body) as transaction, atomic(durable=True):
+        order, is_new = Order.objects.get_or_create(id=body.id, defaults=body.model_dump())
+        if is_new:
+            Outcome.objects.create(msg_id=transaction.msg_id, is_committed=True)
+        else:
+            transaction.rollback()
+    return OrderBody.model_validate(order, from_attributes=True)
 
 
 @require_POST
 def place(request: HttpRequest) -> JsonResponse:
-    """Accept an order once the brokers have stored it."""
+    """Accept an order. A repeated request changes nothing."""
     try:
-        order = Order.model_validate_json(request.body)
-        get_producer().send("Orders", order, key=str(order.id))
+        body = OrderBody.model_validate_json(request.body)
     except ValidationError as error:
         return JsonResponse({"detail": str(error)}, status=422)
-    except ClientError:
+    try:
+        order = store(body)
+    except (ClientError, db.Error) as error:
+        log.warning("order %d is not confirmed: %s", body.id, error)
         return JsonResponse({"detail": "The order is not confirmed. Send it again."}, status=503)
+    if order != body:
+        return JsonResponse({"detail": "Another order has this id."}, status=409)
     return JsonResponse(order.model_dump(), status=202)
 
 
 def show(_: HttpRequest, order_id: int) -> JsonResponse:
-    """Return an order that the worker has processed."""
-    return JsonResponse(model_to_dict(get_object_or_404(Reservation, id=order_id)))
+    """Return an order, and whether the worker has reserved its stock."""
+    order = model_to_dict(get_object_or_404(Order, id=order_id))
+    return JsonResponse(order | {"reserved": Reservation.objects.filter(pk=order_id).exists()})
 
 
 urlpatterns = [path("orders", place), path("orders/<int:order_id>", show)]

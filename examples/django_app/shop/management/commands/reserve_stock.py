@@ -1,36 +1,28 @@
 """The worker: `python manage.py reserve_stock`."""
 
+from argparse import ArgumentParser
+
 from django.core.management.base import BaseCommand
-from django.db import close_old_connections
-from pydantic import ValidationError
+from opentelemetry.exporter.prometheus import PrometheusMetricReader
+from opentelemetry.metrics import set_meter_provider
+from opentelemetry.sdk.metrics import MeterProvider
+from prometheus_client import start_http_server
 
-from ledgermq import Reject, sync
-
-from ...messaging import Order
-from ...models import Reservation
-
-
-def reserve(message: sync.MessageExt) -> None:
-    """Reserve the stock for an order. A duplicate delivery changes nothing."""
-    try:
-        order: Order = message.value
-    except ValidationError as error:
-        raise Reject(f"invalid order: {error}") from error  # a retry would fail too
-    try:
-        Reservation(**order.model_dump()).save()
-    finally:
-        close_old_connections()  # as Django does after each request
+from ...messaging import get_producer
+from ...stock import handler, new_consumer
 
 
 class Command(BaseCommand):
     """Consumes orders until SIGINT or SIGTERM."""
 
-    def handle(self, *_: object, **__: object) -> None:
-        """Run the worker; each of its threads has a database connection of its own."""
-        sync.Consumer(
-            "stock",
-            "Orders",
-            start="earliest",
-            concurrency=4,
-            deserializer=Order.model_validate_json,
-        ).serve(reserve)
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        """Add the options."""
+        parser.add_argument("--metrics-port", type=int, help="Serve Prometheus metrics here.")
+
+    def handle(self, *_: object, metrics_port: int | None, **__: object) -> None:
+        """Run the worker."""
+        if metrics_port:
+            set_meter_provider(MeterProvider([PrometheusMetricReader()]))
+            start_http_server(metrics_port, "127.0.0.1")
+        get_producer()  # responds to transaction checks, also while no web process has a producer
+        new_consumer().serve(handler)
