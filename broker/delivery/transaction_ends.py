@@ -204,7 +204,7 @@ class TransactionEnds:
 
         def respond(failure: PeerError | None) -> None:
             for request, refusal in decided.responses:
-                request.on_done(error or refusal or failure)
+                request.on_done(failure or refusal)  # a refusal confirms the outcome that it names
 
         self._node.confirming(respond)(error)
 

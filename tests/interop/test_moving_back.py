@@ -10,6 +10,7 @@ from ledgermq.sync import Admin, SimpleConsumer, TransactionProducer
 from tests.interop.conftest import java_client
 from tests.interop.java_peer import RELAXED, JavaLauncher
 from tests.interop.test_moving import bodies, run
+from tests.interop.test_slow_transactions import begin_at
 from tests.support import wait_until
 from tests.support.cluster import Cluster, ask
 from tests.support.requests import pull_request
@@ -26,6 +27,9 @@ Stored = dict[tuple[str, int], list[tuple[int, bytes]]]
 def send(cluster: Cluster) -> None:
     """Send messages of every kind, and read some of them."""
     where = ("-n", cluster.name_server, "-c", "RaftCluster")
+    run("mqadmin", "updateTopic", *where, "-t", "T", "-r", "1", "-w", "1")
+    end = begin_at(address := cluster.broker_ids()[0])
+    assert [end(address, step) for step in ("False", "commit")] == ["", ""]
     with TransactionProducer("shop", cluster.name_server, check=lambda _: None) as producer:
         with suppress(ZeroDivisionError), producer.begin(TOPIC, "open"):
             raise ZeroDivisionError  # so that the outcome is not known

@@ -24,6 +24,20 @@ from tests.support.requests import send_request
 pytestmark = pytest.mark.interop
 
 
+def begin_at(leader):
+    """Begin a transaction in topic T; return a function that sends one of `STEPS` to a broker."""
+    properties = "TRAN_MSG\x01true\x02PGROUP\x01PG\x02"
+    sent = ask(leader, send_request("T", b"slow", properties=properties, sys_flag=4))
+    half = {"producerGroup": "PG", "tranStateTableOffset": sent.ext["queueOffset"], "msgId": ""}
+    half["commitLogOffset"] = str(parse_offset_msg_id(sent.ext["msgId"]).offset)
+
+    def take(address, step):
+        reply = ask(address, request(RequestCode.END_TRANSACTION, half | STEPS[step]))
+        return reply.remark if reply.code else ""
+
+    return take
+
+
 def check_overruled(cluster, topic):
     def status():
         reply = ask(cluster.leader().address, request(RequestCode.GET_BROKER_RUNTIME_INFO))
@@ -62,10 +76,6 @@ def test_classic_go(cluster, tmp_path, version):
 
 @pytest.mark.parametrize("launcher", ["e1c334c2"], ids=["0.6.0"], indirect=True)
 def test_an_older_release_follows_leads_and_opens_the_store(tmp_path, launcher):
-    def take(node, step):
-        reply = ask(node.address, request(RequestCode.END_TRANSACTION, half | STEPS[step]))
-        return reply.remark if reply.code else ""
-
     def run(node, release):
         group.launcher = release
         group.restart(node)
@@ -76,13 +86,10 @@ def test_an_older_release_follows_leads_and_opens_the_store(tmp_path, launcher):
         create(group, "T", "TRANSACTION")
         first, second, _ = group.nodes
         run(first, PythonLauncher())
-        properties = "TRAN_MSG\x01true\x02PGROUP\x01PG\x02"
-        sent = ask(first.address, send_request("T", b"slow", properties=properties, sys_flag=4))
-        half = {"producerGroup": "PG", "tranStateTableOffset": "0", "msgId": ""}
-        half["commitLogOffset"] = str(parse_offset_msg_id(sent.ext["msgId"]).offset)
-        assert [take(first, step) for step in ("False", "commit")] == ["", ""]
+        take = begin_at(first.address)
+        assert [take(first.address, step) for step in ("False", "commit")] == ["", ""]
         run(first, launcher)
-        assert take(first, "commit") == HAS_ENDED
+        assert take(first.address, "commit") == HAS_ENDED
         run(second, PythonLauncher())
-        assert take(second, "commit") == WAS_COMMITTED
+        assert take(second.address, "commit") == WAS_COMMITTED
         check_overruled(group, "T")

@@ -13,9 +13,12 @@ from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.transaction import HAS_ENDED, WAS_COMMITTED, WAS_ROLLED_BACK
+from tests.integration.broker.ha.test_replication import pair  # noqa: F401
+from tests.integration.broker.store_tools import test_archive_restore as archive
 from tests.support import until
 from tests.support.access import ADMIN, APP, READER, RULES, signed, write_rules
 from tests.support.brokers import Brokers, pull_all
+from tests.support.memory_store import MemoryStore
 from tests.support.requests import topic_request
 from tests.support.standalone import StandaloneBroker
 
@@ -71,7 +74,7 @@ async def started(folder, **more):
         yield broker, producer
 
 
-@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("crashes", [pytest.param(False, marks=pytest.mark.thorough), True])
 async def test_histories(tmp_path, monkeypatch, crashes):
     monkeypatch.setattr(transaction_states, "_MARKERS_PER_READ", 3)
     async with started(tmp_path) as (broker, producer):
@@ -94,6 +97,7 @@ async def test_histories(tmp_path, monkeypatch, crashes):
         assert counts(broker.app) == ({} if crashes else {"overruled": 6, "refused": 3})
 
 
+@pytest.mark.thorough
 async def test_concurrent_commits_overrule_once_across_a_failover(tmp_path, caplog):
     async with Brokers(tmp_path, nodes=3) as group, producing() as producer:
         await group.create_topic("T")
@@ -206,3 +210,41 @@ async def test_a_new_leader_waits_for_renewals(tmp_path):
         service = (await broker.restart()).delivery.transactions
         await service.ready()
         assert service._open.by_key[0].check_ms >= before_ms + 6000
+
+
+async def drop_two_and_commit_one(producer, app):
+    halves = [await producer.half(app, body) for body in (b"a", b"b")]
+    for half, step in (halves[0], "False"), (halves[1], "False"), (halves[0], "commit"):
+        assert await take(producer, app, half, step) == ""
+    return halves
+
+
+async def commit_both(producer, app, halves):
+    assert [await take(producer, app, half, "commit") for half in halves] == [WAS_COMMITTED, ""]
+    assert app.reader.max_offset("T", 0) == 2
+    assert (await findings(producer, app))[0].startswith("2 within the last hour")
+
+
+@pytest.mark.thorough
+async def test_a_promoted_slave_knows_the_states(pair):  # noqa: F811
+    await pair.start()
+    await pair.master.create_topic("T")
+    async with producing() as producer:
+        halves = await drop_two_and_commit_one(producer, pair.master.app)
+        await pair.same()
+        await pair.tables()
+        await pair.master.stop()
+        app = await pair.slave.restart(broker_role="ASYNC_MASTER", broker_id=0)
+        await commit_both(producer, app, halves)
+
+
+@pytest.mark.thorough
+async def test_a_store_from_the_archive_has_the_states(tmp_path):
+    old, new = (Brokers(tmp_path / name, **archive.ARCHIVED) for name in ("old", "new"))
+    with archive.using(store := MemoryStore()):
+        async with old, producing() as producer:
+            await old.create_topic("T")
+            halves = await drop_two_and_commit_one(producer, await old.leader())
+            await archive.restore(new, store, (await archive.uploaded(old)).generation)
+        async with new, producing() as producer:
+            await commit_both(producer, await new.leader(), halves)

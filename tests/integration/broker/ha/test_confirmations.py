@@ -10,6 +10,7 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.client.routing.failure import Step, classify_outcome
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.headers.transaction import WAS_COMMITTED
 from ledgermq.remoting.message import decode_records, parse_offset_msg_id
 from tests.integration.broker.delivery.test_popped import ack_request, pop_request
 from tests.support import until
@@ -82,7 +83,9 @@ async def test_request_fails_while_the_slave_is_frozen(tmp_path: Path, prepare: 
         failure = classify_outcome("master", reply)
         assert failure is not None, "clients take the statuses of a send for a success"
         assert failure.step is not Step.FOLLOW_LEADER
-        assert (await broker.ask(command)).code, "a repeat finds nothing left to do"
+        repeat = await broker.ask(command)
+        assert repeat.code, "a repeat finds nothing left to do"
+        assert WAS_COMMITTED not in (repeat.remark or ""), "clients take that for a success"
 
 
 @pytest.mark.thorough
