@@ -129,23 +129,26 @@ class InternalQueues:
         records = self._reader.read_nowait(*queue, found) or await self._reader.read(*queue, found)
         return unpack_messages(records) if records else []
 
-    def check_room(self, rescued: Sequence[OutgoingRecord] = ()) -> None:
+    def check_room(self, rescued: Sequence[OutgoingRecord] = (), *, may_wait: bool = False) -> None:
         """Measure the disk before messages are copied into its reserve.
 
         Args:
             rescued: the copies, if their log file is removed next; see `DiskGauge.rescue_bytes`.
+            may_wait: the copies deliver nothing, so they are made only if that frees room.
 
         Raises:
             NoRoomError: the reserve is used up.
         """
         self.gauge.measure()
-        if self.gauge.use.free >= (limit := self.gauge.limits.copies):
+        limit, is_futile = self.gauge.limits.copies, may_wait and self.gauge.are_copies_futile
+        if self.gauge.use.free >= limit and not is_futile:
             return
         size = sum(self._node.records.sizes(rescued))
         if not 0 < size <= min(self.gauge.rescue_bytes, self.gauge.use.free // 2):
+            lack = f"the disk has less than {bytes_text(limit)} free"
             raise NoRoomError(
-                f"the disk has less than {bytes_text(limit)} free. Free some space there, or let"
-                f" the consumers read the messages that {KEEP_UNREAD_FOR} keeps for them"
+                f"{'their copies would free no room' if is_futile else lack}. Free some space"
+                f" there, or let the consumers read the messages that {KEEP_UNREAD_FOR} keeps"
             )
         self.gauge.rescue_bytes -= size
 

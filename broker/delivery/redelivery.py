@@ -16,6 +16,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.history import ArchiveSlowError
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.log.reserved_room import Append
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.features import Feature
 
@@ -74,7 +75,7 @@ class Redelivery:
             raise problem
 
     def _check_disk(self) -> None:
-        if reason := self._queues.gauge.refusal(is_send=False):
+        if reason := self._queues.gauge.refusal(Append.COPY):
             raise NotStoredError(reason)
 
     async def _copies(self, invisible: Invisible) -> dict[int, OutgoingRecord]:

@@ -102,7 +102,9 @@ class DeliveryServices(BrokerService):
         )
         self._unread = UnreadMessages(node, pop_queues, reader, self.popped)
         self._is_slave = config.is_slave
-        self._waiting = WaitingCount(engine.gauge, reader, self._waiting_queues)
+        self._waiting = WaitingCount(
+            engine.gauge, reader, self._waiting_queues, in_group=config.in_group
+        )
         self.removals = Removals(engine, config.mapped_file_size_commit_log, self._store_again)
         # The topics whose new messages concern a service.
         self._topics = {HALF_TOPIC, *DELAY_TOPICS}

@@ -123,7 +123,7 @@ class UnreadMessages:
                 await popped.ready()
                 if popped.position(queue) == offset:  # else a consumer has received some meanwhile
                     if copies:
-                        self._queues.check_room(copies)
+                        self._queues.check_room(copies, may_wait=True)
                     done, on_done = awaited()
                     popped.pop(note, old[-1].offset + 1, on_done, copies)
                     await done

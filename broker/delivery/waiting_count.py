@@ -60,12 +60,15 @@ class WaitingCount(LeaderTask):
         gauge: DiskGauge,
         reader: MessageReader,
         queues: Callable[[], Awaitable[Iterable[WaitingQueue]]],
+        *,
+        in_group: bool,
     ) -> None:
         """`queues` may raise a `PeerError` while a new leader recovers its state."""
         super().__init__()
         self._gauge = gauge
         self._reader = reader
         self._queues = queues
+        self._header = HEADER_BYTES if in_group else 0
         self._spans: dict[ConsumeQueue, deque[_Span]] = {}
         self._measured = asyncio.Event()
         gauge.listeners.append(self._measured.set)
@@ -93,7 +96,7 @@ class WaitingCount(LeaderTask):
             number, size = max(queue.max_offset - first, 0), 0
             if number:
                 spans = self._spans[queue] = known.get(queue, deque())
-                size = await self._size(key, spans, first, first + number) + number * HEADER_BYTES
+                size = await self._size(key, spans, first, first + number) + number * self._header
             found.append(Waiting(number, size, number * growth, size * copies))
             await budget.pause()
         self._gauge.reserve_for(Waiting(*map(sum, zip(*found, strict=True))))

@@ -89,6 +89,8 @@ class Retention:
         self._hour_of = hour_of
         self._forced = ForcedRemoval()
         self._requested_begin = self._percent = 0
+        # The copies of a removal fill all disks alike, so they are no reason to hand over.
+        self._keeps_lead = False
         self._spare = SpareFile(config, log_server.host, self.gauge)
         self.clock = AgeClock(log_server.wall_ms, log_server.host.mono_ms, last_store_ms)
         # First index of a complete file -> store time of its last message, and when that was read
@@ -101,8 +103,9 @@ class Retention:
 
     def _measured(self) -> None:
         """Report the disk to the log: a full leader hands over, if a follower has room."""
+        self._keeps_lead &= self._log.is_leader
         self._percent = reported_percent(self._config, self.gauge.use, self.gauge.limits)
-        self._log.report_disk(self._percent)
+        self._log.report_disk(min(self._percent, 99) if self._keeps_lead else self._percent)
         # A follower soon reports the effect of a removal, and a leader soon sees that report.
         is_near = self._log.is_leader and self._log.disk_percents()[1] > self._percent
         if self.gauge.excess or (is_near and self._is_low()):
@@ -152,6 +155,8 @@ class Retention:
         count = self._count_expired(segments, now_ms, needed)
         count = self._limit_to_archive(segments, count, is_forced=needed > 0)
         starts = {first: start for start, first in self._log.ledger.segment_begins()}
+        if needed and not is_pending:
+            self._keeps_lead = not self.gauge.is_full
         for (_, last_ms), (following, _) in pairwise(segments[: count + 1]):
             if not await self._prepare_removal(following, starts.get(following, 0), last_ms):
                 break
@@ -163,6 +168,9 @@ class Retention:
                 await self._append(begin)
                 self._forced.removed(excess, needed, mono_ms())
         is_under_way = is_pending or begin > decided
+        self._keeps_lead &= is_under_way or (
+            bool(count) and self._log.ledger.end_pos > excess.end_pos
+        )
         if count and is_under_way:  # further copies wait for that removal
             self.gauge.hurry()
         if is_regular and not count:

@@ -15,7 +15,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
 
 from .disk_limits import DiskLimits, DiskUse, bytes_text, full_text
-from .reserved_room import Waiting
+from .reserved_room import Append, Waiting
 
 log = logging.getLogger(__name__)
 
@@ -83,7 +83,7 @@ class DiskGauge:
         self.step_bytes = self.due_pos = self._measured_pos = math.inf
         self.listeners: list[Callable[[], None]] = []
         self._refusal: str | None = None
-        self._uses_reserve = False
+        self._uses_reserve, self._takes_others = False, True
         self._is_urgent, self._has_grown = asyncio.Event(), asyncio.Event()
 
     @property
@@ -119,9 +119,18 @@ class DiskGauge:
         finally:
             self._uses_reserve = False
 
-    def refusal(self, is_send: bool = True) -> str | None:
-        """Why sends are refused, or the broker's own copies; None if they are not."""
-        return self._refusal if is_send or (self.is_short and not self._uses_reserve) else None
+    def refusal(self, kind: Append = Append.WAITING) -> str | None:
+        """Why messages of a kind are refused; None if they are not."""
+        if self._refusal is None or self._uses_reserve:
+            return None
+        is_refused = kind is Append.WAITING or (kind is Append.SEND and not self._takes_others)
+        return self._refusal if is_refused or self.is_short else None
+
+    @property
+    def are_copies_futile(self) -> bool:
+        """Whether the disk needs room, and the log has little else than waiting messages."""
+        file_bytes = self._config.mapped_file_size_commit_log
+        return self.excess > 0 and self.waiting.is_futile(file_bytes, self.log_bytes)
 
     def reserve_for(self, waiting: Waiting) -> None:
         """Replace the waiting messages."""
@@ -148,8 +157,10 @@ class DiskGauge:
         self.is_short = free < waiting.copy_limit(limits, file_bytes)
         if self._config.clean_file_forcibly_enable:
             room = waiting.room_in_log(limits, file_bytes, self.log_bytes + free)
+            self._takes_others = True
         else:
             room = waiting.room_beside_log(limits, free)
+            self._takes_others = room + waiting.lent_room(limits) >= 0
         step = _SHARE_OF_ROOM * min(room, free - max(limits.forced, limits.full))
         self.step_bytes = max(step, min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES))
         self.due_pos = self._measured_pos + self.step_bytes

@@ -9,6 +9,7 @@ Waiting messages are those that outlast their log file: delayed and half message
 - If young files must stay, nothing is freed during a drain. All of it must then fit beside them.
 """
 
+from enum import Enum
 from typing import Final, NamedTuple
 
 from .disk_limits import DiskLimits
@@ -19,6 +20,18 @@ NOTE_BYTES: Final = 1024
 LOG_SHARE: Final = 7 / 8
 # A copy of a log file needs more than its size, for indexes and for the notes of the moves.
 _COPY_FACTOR: Final = 9 / 8
+
+
+class Append(Enum):
+    """What a broker appends; a filling disk refuses the first kind first.
+
+    Consumers send too, such as a Celery worker its results. So a backlog that has reached its limit
+    must not refuse their messages.
+    """
+
+    WAITING = "a send that adds a waiting message"
+    SEND = "any other send"
+    COPY = "a delivery or a retry"
 
 
 class Waiting(NamedTuple):
@@ -53,3 +66,11 @@ class Waiting(NamedTuple):
     def room_beside_log(self, limits: DiskLimits, free: int) -> int:
         """Return the bytes left for sends, if young files must stay."""
         return free - limits.full - self.number * NOTE_BYTES - self.deliveries
+
+    def lent_room(self, limits: DiskLimits) -> int:
+        """Return how far other sends may exceed `room_beside_log`: notes fit into a full disk."""
+        return min(self.number * NOTE_BYTES, limits.full - limits.copies) // 2
+
+    def is_futile(self, file_bytes: int, log_bytes: int) -> bool:
+        """Return whether copies of all of them would free less than they add, or almost nothing."""
+        return log_bytes - self.size < max(self.growth, file_bytes * (1 - LOG_SHARE))

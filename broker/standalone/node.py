@@ -16,6 +16,7 @@ from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
 from ledgermq.broker.log.node import BrokerNode, busy
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.record_builder import RecordBuilder
+from ledgermq.broker.log.reserved_room import Append
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
@@ -83,7 +84,7 @@ class StandaloneNode(BrokerNode):
         appends: StandaloneAppends,
         copies: Copies,
         records: RecordBuilder,
-        refuses: Callable[[bool], str | None],
+        refuses: Callable[[Append], str | None],
         on_change: Callable[[Change], None],
         on_failure: Callable[[Exception], None],
     ) -> None:
@@ -176,10 +177,10 @@ class StandaloneNode(BrokerNode):
                 " brokerRole=ASYNC_MASTER",
             )
 
-    def _refuse_all(self, is_send: bool = True) -> PeerError | None:
+    def _refuse_all(self, kind: Append = Append.WAITING) -> PeerError | None:
         if self._copies.waiting_count >= self._config.send_queue_capacity:
             return busy()
-        reason = self._refuses(is_send) if self.ready else "this broker stops"
+        reason = self._refuses(kind) if self.ready else "this broker stops"
         return PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, reason) if reason else None
 
     # --- metadata -----------------------------------------------------------------------------

@@ -29,6 +29,7 @@ from .catalog import Catalog, until_done
 from .link_thread import LinkThread
 from .logs import log
 from .names import Payload, due_s, exchange_tag, queue_tag
+from .neighbours import worker_pids
 from .priorities import task_priority
 from .target import SEND_S, Target
 
@@ -99,7 +100,8 @@ class Link:
         inboxes: the queues of this process only, see `inbox.py`.
         listeners: for each inbox that is consumed, what to call when it has new messages.
         users: the shared queues that channels read; they are closed before the clients.
-        is_worker: whether this process has consumed a shared queue.
+        is_worker: whether this process is a worker, or has consumed a shared queue. A worker must
+            start even if a full disk refuses its greeting.
         catalog, reader: exist once the link is connected.
     """
 
@@ -110,7 +112,7 @@ class Link:
         self.inboxes: dict[str, Any] = {}
         self.listeners: dict[str, tuple[Callable[[], None], ...]] = {}
         self.users: set[_TaskQueue] = set()
-        self.is_worker = False
+        self.is_worker = os.getpid() in worker_pids
         self._later: set[asyncio.Task[None]] = set()
         self._pid = os.getpid()
         self._clients: AsyncExitStack | None = None

@@ -13,9 +13,14 @@ from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pytest
+from celery import Celery
+from kombu.exceptions import OperationalError
 
+import ledgermq.celery  # noqa: F401
 from ledgermq import Admin, ClientError, Consumer, Producer, SimpleConsumer
 from ledgermq.base.tasks import cancel_all
+from ledgermq.celery_transport.link import links
+from tests.drill.celery_workers import APP, Workers
 from tests.support import until
 from tests.support.cluster import ROOT, Cluster
 from tests.support.disks import small_disk
@@ -105,10 +110,10 @@ async def drain(cluster, topic, sent, kind=SimpleConsumer, halfway=None):
             await cancel_all(*tasks)
 
 
-async def takes_sends(cluster):
+async def takes_sends(cluster, topic="Probe"):
     async def send():
         with suppress(ClientError):
-            return await producer.send("Probe", bytes(3000))
+            return await producer.send(topic, bytes(3000))
 
     async with Producer("shop", cluster.name_server) as producer:
         await until(send, 45, f"a send, at {used(cluster):.0%}")
@@ -121,8 +126,9 @@ async def test_kept_messages_fill_the_disk_and_drain(tmp_path, nodes, size):
         await create(cluster, "Tasks", kept=True)
         sent = await fill(cluster, "Tasks", size)
         assert len(sent) * max(size + 300, 1024) > 12 * FILE_BYTES
-        await drain(cluster, "Tasks", sent)
         await takes_sends(cluster)
+        await drain(cluster, "Tasks", sent)
+        await takes_sends(cluster, "Tasks")
 
 
 @both
@@ -218,3 +224,25 @@ def test_no_drill_passes_on_a_disk_that_takes_no_message(tmp_path, command):
     assert done.returncode == 1
     assert "No send was acknowledged before" in done.stderr
     assert "set diskSpaceEnoughFreeBytes" in done.stderr
+
+
+@pytest.mark.parametrize("up_to", [0, 0.92], ids=["at its limit", "with another program's files"])
+def test_a_celery_worker_starts_and_drains_its_backlog(tmp_path, monkeypatch, up_to):
+    monkeypatch.setattr("ledgermq.celery_transport.link.SEND_S", 3)
+    with brokers(tmp_path, 3) as cluster, ExitStack() as stack:
+        workers = Workers(tmp_path, url := f"ledgermq://{cluster.name_server}")
+        stack.callback(workers.close)
+        stack.callback(links.close)
+        app, sent = Celery(broker=url, set_as_current=False), 0
+        with suppress(OperationalError):
+            while True:
+                padding = {"padding": os.urandom(10_000).hex()}
+                app.send_task(f"{APP}.count", [sent], headers=padding, retry=False)
+                sent += 1
+        assert used(cluster) > 0.7
+        ballast = bytes(int(max(up_to - used(cluster), 0) * 20 * FILE_BYTES))
+        for node in cluster.nodes:
+            (node.folder / "store/other").write_bytes(ballast)
+        workers.start()
+        workers.wait_for(sent)
+        app.send_task(f"{APP}.count", [sent])

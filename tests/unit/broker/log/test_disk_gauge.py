@@ -9,7 +9,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.disk_gauge import DiskGauge, read_disks
 from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse, reported_excess, reported_percent
 from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
-from ledgermq.broker.log.reserved_room import Waiting
+from ledgermq.broker.log.reserved_room import Append, Waiting
 from ledgermq.local.confs import ENOUGH_FREE_BYTES
 from tests.support.disks import disk_at
 
@@ -137,5 +137,5 @@ def test_waiting_messages_reserve_room_and_cause_no_removal(
     )
     excess = gauge.excess
     gauge.reserve_for(waiting)
-    assert (not gauge.refusal(), not gauge.refusal(is_send=False)) == (takes_sends, takes_copies)
+    assert (not gauge.refusal(), not gauge.refusal(Append.COPY)) == (takes_sends, takes_copies)
     assert (gauge.excess, gauge.is_full) == (excess, False)
