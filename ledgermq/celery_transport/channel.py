@@ -91,7 +91,9 @@ class Channel(DeclaringChannel):
             cast = partial(link.cast, exchange, copy)
             if not is_transient(message):
                 sends += [partial(link.keep, exchange, copy), cast]
-            elif link.is_worker and message["properties"].get("delivery_mode") == 1:
+            elif link.is_starting or (
+                link.is_worker and message["properties"].get("delivery_mode") == 1
+            ):
                 link.send_later(cast)
             else:  # wait: a prefork child, for example, exits without closing its link
                 sends.append(cast)

@@ -100,8 +100,7 @@ class Link:
         inboxes: the queues of this process only, see `inbox.py`.
         listeners: for each inbox that is consumed, what to call when it has new messages.
         users: the shared queues that channels read; they are closed before the clients.
-        is_worker: whether this process is a worker, or has consumed a shared queue. A worker must
-            start even if a full disk refuses its greeting.
+        is_worker: whether this process has consumed a shared queue.
         catalog, reader: exist once the link is connected.
     """
 
@@ -112,7 +111,7 @@ class Link:
         self.inboxes: dict[str, Any] = {}
         self.listeners: dict[str, tuple[Callable[[], None], ...]] = {}
         self.users: set[_TaskQueue] = set()
-        self.is_worker = os.getpid() in worker_pids
+        self.is_worker = False
         self._later: set[asyncio.Task[None]] = set()
         self._pid = os.getpid()
         self._clients: AsyncExitStack | None = None
@@ -125,6 +124,11 @@ class Link:
     def is_own(self) -> bool:
         """False in a forked child, which must not use or close its parent's loop and sockets."""
         return self._pid == os.getpid()
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether this is a worker that does not consume yet; a full disk must not stop it."""
+        return self._pid in worker_pids and not self.is_worker
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]], timeout_s: float | None = None) -> T:
         """Run a coroutine in the loop and wait for its result.
