@@ -4,19 +4,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind
+from ledgermq.remoting.bodies.health import HOLDUPS, Cause, GroupReport
 
 from .backlog import Reading
 from .facts import CONFIRM, Now, QueueFacts
-from .outcomes import Outcomes
+from .outcomes import Outcomes, Totals
 from .progress import Sample
 from .restarts import Restarts
 from .rules import IN_TIME, Suspicion
 
 # Confirmed causes are checked again after this many rounds, unless members or queues change.
 _RECHECK: Final = 12
-# These can end without such a change.
-_HOLDUPS: Final = frozenset({Kind.PAUSED_HANDLER, Kind.REQUEUED_TASK})
 
 
 @dataclass(slots=True)
@@ -74,8 +72,7 @@ class Track:
     # A hash of the members and the stalled queues, when the last inspection was requested.
     _situation: int = 0
     _inspected_ms: int = 0
-    # `Totals.retries` at that time.
-    _copies: int = 0
+    _totals: Totals | None = None
 
     @property
     def is_quiet(self) -> bool:
@@ -98,7 +95,7 @@ class Track:
         }
 
     def needs_inspection(self, shape: int, now: Now, *, is_shared: bool, is_rejected: bool) -> bool:
-        """Return whether to inspect the group now; a healthy one only when its members change.
+        """Return whether to inspect the group now; a healthy one rarely.
 
         Args:
             shape: a hash of its members and their topics.
@@ -109,17 +106,24 @@ class Track:
         situation = hash((shape, is_rejected, *stalled)) if is_of_interest else 0
         found = self.inspected
         is_open = len(found) > len(found.confirmed)
-        # A message that members keep returning stalls no queue: each time it is a new copy.
-        copies = self.outcomes.totals.retries if self.outcomes.totals else 0
-        has_copies = copies != self._copies and any(one.is_popped for one in self.readings)
-        is_troubled = bool(stalled or found or is_rejected or self.lacks_reports or has_copies)
-        may_change = self.lacks_reports or any(s.cause.kind in _HOLDUPS for s in found.confirmed)
+        may_hide = self._may_hide_a_holdup(now, is_shared=is_shared)
+        is_troubled = bool(stalled or found or is_rejected or self.lacks_reports or may_hide)
+        may_change = self.lacks_reports or any(s.cause.kind in HOLDUPS for s in found.confirmed)
         rounds = _RECHECK if found.confirmed and not may_change else CONFIRM
         is_due = is_troubled and now.has_passed(rounds, self._inspected_ms)
         if situation == self._situation and not (is_open or is_due):
             return False
-        self._situation, self._inspected_ms, self._copies = situation, now.ms, copies
-        return bool(situation or found or has_copies)
+        self._situation, self._inspected_ms, self._totals = situation, now.ms, self.outcomes.totals
+        return bool(situation or found or may_hide)
+
+    def _may_hide_a_holdup(self, now: Now, *, is_shared: bool) -> bool:
+        """Whether a member may keep returning popped messages, which need not stall a queue."""
+        totals, before = self.outcomes.totals, self._totals or Totals(0)
+        if totals is None or not any(one.is_popped for one in self.readings):
+            return False
+        # A returned message is copied. A returned key leaves no trace if another member takes it.
+        is_due = is_shared and now.has_passed(_RECHECK, self._inspected_ms)
+        return totals.retries != before.retries or (is_due and totals.first != before.first)
 
     def _current(self) -> Iterator[Cause]:
         """Yield what the inspections have confirmed, except about queues that have moved since."""

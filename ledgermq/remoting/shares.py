@@ -10,7 +10,7 @@ from copy import copy
 from ledgermq.base.errors import short_name, shortened
 
 from .bodies.consumer import ConsumerRunningInfo
-from .bodies.health import Cause, Kind
+from .bodies.health import HOLDUPS, Cause, Kind
 from .bodies.stats import MessageQueue
 from .names import RETRY_PREFIX
 
@@ -79,7 +79,8 @@ def merged(causes: Iterable[Cause]) -> list[Cause]:
     """Join the causes that differ only in their queues; each keeps the message of its first one."""
     joined: dict[object, tuple[Cause, dict[int, None]]] = {}
     for cause in causes:
-        key = cause.kind, cause.broker_name, cause.topic, tuple(cause.clients)
+        broker_name = "" if cause.kind in HOLDUPS else cause.broker_name
+        key = cause.kind, broker_name, cause.topic, tuple(cause.clients)
         first, queue_ids = joined.setdefault(key, (copy(cause), {}))
         first.blocks |= cause.blocks
         queue_ids.update(dict.fromkeys(cause.queue_ids))

@@ -5,6 +5,7 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.output import Columns
+from ledgermq.client.errors import AdminError
 
 _REPLAYED = Columns("%-40s  %s", {"#group": "group", "#replayed": "replayed"})
 
@@ -21,5 +22,9 @@ _REPLAYED = Columns("%-40s  %s", {"#group": "group", "#replayed": "replayed"})
 async def replay_dead_letters(common: CommonOptions, group: str) -> None:
     """Replay them, and print their number."""
     async with common.admin() as admin:
-        count = await admin.replay_dead_letters(group.strip())
-    output.show(_REPLAYED.table([(group.strip(), count)]), as_json=common.as_json)
+        count = await admin.replay_dead_letters(group := group.strip())
+        if not count and group not in await admin.groups():
+            raise AdminError(
+                f"there is no consumer group {group}", "List the groups: mqadmin consumerProgress"
+            )
+    output.show(_REPLAYED.table([(group, count)]), as_json=common.as_json)

@@ -62,6 +62,10 @@ class Kind(StrEnum):
     IDLE_MEMBERS = "idle_members"
 
 
+# Members report these causes, each to all its leaders.
+HOLDUPS: Final = frozenset({Kind.PAUSED_HANDLER, Kind.REQUEUED_TASK})
+
+
 class Cause(Body):
     """A cause and its place.
 

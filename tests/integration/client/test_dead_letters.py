@@ -179,6 +179,9 @@ async def test_a_replay_continues_where_the_last_one_has_stopped(where, admin, m
         await admin.replay_dead_letters("cg")
     shown = await mqadmin("replayDeadLetters", "-n", where, "-g", "cg")
     assert shown.out.split()[-2:] == ["cg", "38"]
+    assert (
+        "no consumer group gc" in (await mqadmin("replayDeadLetters", "-n", where, "-g", "gc")).err
+    )
     assert await admin.replay_dead_letters("cg") == 0
     await drain(Consumer("cg", "T", where, concurrency=1), copies.append)
     assert [copy.body for copy in copies] == bodies

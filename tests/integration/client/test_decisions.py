@@ -1,6 +1,7 @@
 """`Pause`, decisions that name messages, early acks, and `testing.drain`, with real brokers."""
 
 import asyncio
+import random
 import time
 from contextlib import contextmanager
 from itertools import pairwise
@@ -191,3 +192,26 @@ async def test_drain_raises_the_error_of_run(tmp_path, kind):
     async with opened(tmp_path) as shop:
         with pytest.raises(TypeError, match="a handler of type"):
             await drain(shop.consumer(kind), None)
+
+
+@thorough
+@each_kind
+async def test_random_decisions_lose_repeat_and_reorder_nothing(tmp_path, kind, ordered):
+    def insert(messages):
+        if (draw := rng.random()) < 0.3:
+            raise Pause(0) if draw < 0.1 else OSError()
+        failed = []
+        for message in messages:
+            if ordered and any(message.key == other.key for other in failed):
+                continue
+            (failed if rng.random() < 0.15 else done).append(message)
+        return Retry(0, messages=failed) if failed else None
+
+    rng, done = random.Random(1), []
+    sent = [f"{rng.choice('aaaabbcde')}{number:03}" for number in range(400)]
+    async with opened(tmp_path) as shop:
+        await shop.send(" ".join(sent))
+        options = {"ordered": ordered, "retry_delay": 0, "concurrency": 3}
+        workers = [shop.consumer(kind, **options) for _ in range(1 + (kind in KINDS[::2]))]
+        await asyncio.gather(*(drain(one, BatchHandler(insert, max_size=9)) for one in workers))
+    assert sorted(bodies(done), key=lambda body: body[0] if ordered else body) == sorted(sent)

@@ -554,3 +554,5 @@ def test_only_a_holdup_that_lasts_is_a_cause(kind) -> None:
     assert suspicions(facts([], [held_up(kind, 29_000)]), at(40)) == []
     [found] = suspicions(facts([], [held_up(kind, 30_000), POPPER])._replace(pops=True), at(40))
     assert (found.cause.kind, found.cause.clients, found.cause.blocks) == (kind, ["p"], False)
+    parts = [GroupReport(causes=[Cause(kind=kind, broker_name=name)]) for name in "ab"]
+    assert len(combined(parts).causes) == 1
