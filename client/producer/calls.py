@@ -20,8 +20,11 @@ class ProducerCalls(LeaderCalls):
 
     async def keep_open(
         self, queue: MessageQueue, header: EndTransactionRequest, timeout_ms: int
-    ) -> None:
-        """Report an undecided transaction. One-way, because older brokers do not respond."""
+    ) -> bool:
+        """Report an undecided transaction; return whether the request was sent.
+
+        It is one-way, because older brokers do not respond.
+        """
         self._instance.send_heartbeats()  # only a missing response reveals a frozen leader
         routes = self._instance.routes
         for _ in range(2):
@@ -30,10 +33,11 @@ class ProducerCalls(LeaderCalls):
                 try:
                     await self._instance.connect(address, timeout_ms)
                     await self._instance.transport.oneway(address, command)
-                    return
+                    return True
                 except LedgerMQError:
                     routes.suspect(address)
             await routes.wait_for_leader(queue.topic, queue.broker_name, timeout_ms)
+        return False
 
     async def recall(self, queue: MessageQueue, group: str, handle: str, timeout_ms: int) -> None:
         """Cancel a delayed message."""

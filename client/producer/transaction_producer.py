@@ -59,6 +59,8 @@ Check = Callable[[MessageExt], Outcome | Awaitable[Outcome]]
 
 # A block renews its transaction for so long; an unconfirmed commit is repeated for as long.
 _MAX_RENEWED_MS = 300_000
+# How often a slow block that has raised repeats its request for a check.
+_CHECK_REPEATS = 2
 
 _RETURN_BOOL = "Return True to commit, False to roll back, or None"
 
@@ -212,7 +214,7 @@ class TransactionProducer(Producer):
                 name = self._instance.transport.name
                 log.info("%s: the broker will ask for transaction %s: %r", name, out.msg_id, e)
                 if is_slow and not isinstance(e, GeneratorExit):
-                    await wait_up_to(RENEW_MS / 1000, self._keep_open(transaction, header))
+                    await self._request_check(transaction, header)
             raise
         await end(is_slow)
 
@@ -237,11 +239,28 @@ class TransactionProducer(Producer):
                 _MAX_RENEWED_MS // 1000,
             )
 
-    async def _keep_open(self, transaction: Transaction, header: EndTransactionRequest) -> None:
+    async def _keep_open(self, transaction: Transaction, header: EndTransactionRequest) -> bool:
         with suppress(ClientError):
             self._instance.check()
             undecided = replace(header, commit_or_rollback=0)
-            await self._calls.keep_open(transaction.queue, undecided, RENEW_MS)
+            return await self._calls.keep_open(transaction.queue, undecided, RENEW_MS)
+        return False
+
+    async def _request_check(self, transaction: Transaction, header: EndTransactionRequest) -> None:
+        """Reopen the transaction, in case a check has rolled it back before the database's commit.
+
+        Nothing confirms the request, and a blocked event loop has not noticed a lost leader yet.
+        """
+
+        async def repeat() -> None:
+            sent, deadline_ms = 0, mono_ms() + _MAX_RENEWED_MS
+            while sent < _CHECK_REPEATS and mono_ms() < deadline_ms:
+                await asyncio.sleep(RENEW_MS / 1000)
+                sent += await self._keep_open(transaction, header)
+
+        if not self._instance.transport.closed:
+            self._instance.spawn("request a transaction check", repeat())
+            await wait_up_to(RENEW_MS / 1000, self._keep_open(transaction, header))
 
     # --- commits and rollbacks ----------------------------------------------------------------
 

@@ -210,3 +210,23 @@ async def test_a_slow_block_after_the_rollback_of_a_check(till, monkeypatch, cap
         assert f"{transaction.msg_id} has no confirmed commit, and its outcome is" in caplog.text
     else:
         await until(lambda: app.reader.max_offset("T", 0) == 1, what="the repeated commit")
+
+
+async def test_a_slow_block_that_raises_gets_a_check_after_a_failover(till, monkeypatch):
+    """The first request goes to a dead leader, and the next ones find none."""
+    app, producer = till
+    is_slow, keep_open = asyncio.Event(), producer._calls.keep_open
+    lost = [True, False, False, False]
+
+    async def lose_the_first(*arguments):
+        return lost.pop(0) if lost else await keep_open(*arguments)
+
+    monkeypatch.setattr(producer._calls, "keep_open", lose_the_first)
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr(producer, "_start_renewals", lambda *_: loop.call_later(0.01, is_slow.set))
+    with suppress(ConnectionResetError):
+        async with producer.begin("T", b"paid") as transaction:
+            await end_at(app, transaction, commit=False)
+            await is_slow.wait()
+            await raises(transaction, producer)
+    await until(app.delivery.transactions._open.unfinished, what="the reopened transaction")
