@@ -15,6 +15,7 @@ from ledgermq.client.decisions import Pause
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.bodies.consumer import HandlerInfo
+from ledgermq.remoting.message import MessageExt
 
 from .leases import Leased
 from .pop_inbox import PopInbox
@@ -101,8 +102,14 @@ class PopWork(Work[Leased]):
     @override
     async def _acknowledge_early(self, received: Leased) -> None:
         await self._leases.acknowledge_now(received)
-        if self.inbox.admission.batch_size == 1 and id(received.message) in self._in_progress:
-            self.inbox.free_key(received)
+        self.free_keys([received.message])
+
+    def free_keys(self, acknowledged: Iterable[MessageExt]) -> None:
+        """Let the keys of running handlers continue; a batch holds its keys until it ends."""
+        for message in acknowledged:
+            leased, _ = self._in_progress.get(id(message), (None, None))
+            if leased is not None and self.inbox.admission.batch_size == 1:
+                self.inbox.free_key(leased)
 
     @override
     async def _settle_failure(self, received: Leased, error: BaseException | None) -> None:

@@ -173,16 +173,17 @@ async def test_a_hook_that_names_its_message_acknowledges_no_other(tmp_path):
 
 
 @thorough
-async def test_an_early_ack_frees_its_key_within_a_run(tmp_path):
+@pytest.mark.parametrize("by_consumer", [False, True])
+async def test_an_early_ack_frees_its_key_within_a_run(tmp_path, by_consumer):
     async def handle(message):
         shop.see(message)
-        await message.ack()
+        await (consumer.ack(message) if by_consumer else message.ack())
         if int(message.body) % 17 == 15:
             await until(lambda: len(shop.seen) == 100)
 
     async with opened(tmp_path) as shop:
         await shop.producer.send_batch("T", map(str, range(100)), key="a")
-        await drain(shop.consumer(), handle, timeout=10)
+        await drain(consumer := shop.consumer(), handle, timeout=10)
     assert shop.seen == [f"{n}#0" for n in range(100)]
 
 
