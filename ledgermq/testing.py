@@ -351,7 +351,10 @@ async def _wait_for_no_lag(
 ) -> None:
     """Wait for two equal readings without a lag: a retry can change its queue during one."""
     end_s, last = time.monotonic() + timeout_s, None
-    async with Admin(consumer._runner.work.inbox.instance.name_servers.text) as admin:
+    instance = consumer._runner.work.inbox.instance
+    admin = Admin(instance.name_servers.text)
+    admin._keys, admin._tls = instance.transport.keys, instance.transport.tls or False
+    async with admin:
         while not has_ended():
             try:
                 lag = await _lag_of(consumer, admin)

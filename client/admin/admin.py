@@ -10,6 +10,7 @@ from functools import partial
 from typing import Self
 
 from ledgermq.base.errors import PeerError
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.arguments import Seconds, to_ms, to_seconds
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls
@@ -187,7 +188,7 @@ class Admin:
         access_key: str | None = None,
         secret_key: str | None = None,
     ) -> None:
-        self._tls = tls
+        self._tls: Tls | ClientTls = tls
         self._keys = keys_of(access_key, secret_key)
         self._name_servers = NameServers(Transport("Admin"), nameserver)
         self._timeout_s = to_seconds("timeout", timeout)

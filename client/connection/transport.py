@@ -33,7 +33,7 @@ class Transport:
         registry, on_lost, keys, tls, groups, on_silent: see `SharedConnections`.
 
     Attributes:
-        keys: the same; encoded requests need it.
+        keys, tls: the same; encoded requests need the keys.
         links: for the sends of a blocking producer.
     """
 
@@ -49,7 +49,7 @@ class Transport:
         on_silent: Callable[[str], None] = lambda _address: None,
     ) -> None:
         self.name = name
-        self.keys = keys
+        self.keys, self.tls = keys, tls
         self.links = BlockingLinks(tls)
         self._client = SharedConnections(
             registry, groups=groups, on_lost=on_lost, on_silent=on_silent, keys=keys, tls=tls

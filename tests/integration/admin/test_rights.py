@@ -22,6 +22,7 @@ from ledgermq import (
     Rule,
     SimpleConsumer,
     TransactionProducer,
+    testing,
 )
 from ledgermq.admin.commands import fenced_store
 from ledgermq.admin.mqadmin import cli
@@ -265,3 +266,10 @@ async def test_documented_rights_are_enough(site, monkeypatch, task: str) -> Non
 async def test_each_documented_right_is_needed(site, monkeypatch, task: str, right) -> None:
     with pytest.raises((AdminError, BrokerRefused), match=f"It needs [a-zA-Z ]*{right[0]}"):
         await attempt(site, monkeypatch, task, [other for other in ROWS[task] if other != right])
+
+
+async def test_drain_uses_the_keys_of_its_consumer(site, monkeypatch) -> None:
+    trial = Trial(*site, monkeypatch)
+    await trial.set_up([], with_dead_letter=False)
+    consumer = Consumer(trial.group, trial.topic, trial.name_server, start="earliest", **SUPER)
+    assert (await testing.drain(consumer, bool, timeout=10)).acknowledged == 1

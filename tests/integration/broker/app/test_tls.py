@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import ledgermq
+from ledgermq import testing
 from ledgermq.base.net.tls.contexts import client_tls
 from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.remoting.client import RemotingClient
@@ -58,6 +59,8 @@ async def test_a_running_group_changes_node_by_node(tmp_path: Path) -> None:
         trusted = ssl.create_default_context(cafile=authority.path)
         async with ledgermq.Producer("p", address, tls=trusted) as producer:
             assert (await producer.send("T", "by TLS")).queue_offset == sent
+        consumer = ledgermq.SimpleConsumer("c", "T", address, tls=trusted, start="earliest")
+        assert (await testing.drain(consumer, bool)).acknowledged == sent + 1
         with pytest.raises(ledgermq.errors.NameServerUnreachable, match="only TLS connections"):
             async with ledgermq.Producer("p", address, tls=False):
                 pass
