@@ -1,4 +1,4 @@
-"""Plays generated stories, shrinks each failure, and compares it with the last release."""
+"""Plays generated stories, shrinks each failure, and compares stories with the last release."""
 
 import math
 import random
@@ -15,10 +15,11 @@ import click
 
 from tests.support.releases import RELEASES
 
+from .comparison import differences
 from .generator import generate
-from .model import Violation
+from .model import Outcome, Violation
 from .shrinking import shrink_story
-from .stage import Stage
+from .stage import Stage, java_members
 from .story import Step, parse, to_text
 
 _PASSES = 3
@@ -42,9 +43,23 @@ class Failure(NamedTuple):
 
 def compare(steps: list[Step], released: Stage) -> str:
     for _ in range(_PASSES):
-        if found := released.play(steps):
+        if found := released.play(steps).violations:
             return f"the last release fails too: {found[0].rule}"
     return f"REGRESSION: the last release passes {_PASSES} times"
+
+
+def lasting_differences(
+    steps: list[Step], first: Outcome, tested: Stage, released: Stage
+) -> list[Violation]:
+    """Return the differences from the last release that show in each of several pairs of runs."""
+    found = differences(steps, first.measurements, released.play(steps).measurements)
+    for _ in range(_PASSES - 1):
+        if found:
+            again = differences(
+                steps, *(one.play(steps).measurements for one in (tested, released))
+            )
+            found = {name: text for name, text in again.items() if name in found}
+    return [Violation(f"{name} differs", text) for name, text in found.items()]
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -54,6 +69,7 @@ def compare(steps: list[Step], released: Stage) -> str:
 @click.option("--seeds", type=int, help="Play at most this many.")
 @click.option("--commit", help="Test this commit instead of the checkout.")
 @click.option("--last", default=RELEASES[-1], help="The commit of the last release.")
+@click.option("--compare-every", default=5, help="Compare every Nth story, also if it passes.")
 @click.option("--jobs", default=6, help="Stories at a time.")
 @click.option("--shrink-minutes", default=10.0, help="Then shrink the failures for this long.")
 @click.option("--out", default="build/stories", type=Path, help="For failed stories and logs.")
@@ -65,6 +81,7 @@ def main(
     seeds: int | None,
     commit: str | None,
     last: str,
+    compare_every: int,
     jobs: int,
     shrink_minutes: float,
     out: Path,
@@ -73,6 +90,9 @@ def main(
     sources: Iterator[Path | int] = iter(files) if files else islice(count(first), seeds)
     end_s = math.inf if files else time.monotonic() + 60 * minutes
     played: list[str] = []
+    compared: list[str] = []
+    different: list[str] = []
+    out.mkdir(parents=True, exist_ok=True)
     failures: list[Failure] = []
 
     def search(_job: int) -> None:
@@ -82,13 +102,21 @@ def main(
             else:
                 name, steps = str(source), generate(source)
             played.append(name)
-            if found := tested.play(steps, out / name):
+            is_compared = len(played) % compare_every == 0
+            outcome = tested.play(steps, out / name)
+            if is_compared and outcome.measurements:
+                compared.append(name)
+                if found := lasting_differences(steps, outcome, tested, released):
+                    verdict = f"REGRESSION: it differs from the last release {_PASSES} times"
+                    different.append(name)
+                    Failure(name, steps, found, verdict).report(out / f"{name}.story")
+            elif found := outcome.violations:
                 failures.append(failure := Failure(name, steps, found))
                 failure.report(out / f"{name}.story")
 
     def shrink(failure: Failure) -> None:
         def fails(steps: list[Step]) -> bool:
-            found = tested.play(steps) if time.monotonic() < end_s else []
+            found = tested.play(steps).violations if time.monotonic() < end_s else []
             return failure.violations[0].rule in dict(found)
 
         steps = shrink_story(failure.steps, fails)
@@ -96,16 +124,22 @@ def main(
         shrunk.report(out / f"{failure.name}-shrunk.story")
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the clusters stop
-    with Stage(commit) as tested, Stage(last) as released, ThreadPoolExecutor(jobs) as pool:
+    with (
+        java_members() as port,
+        Stage(commit, port) as tested,
+        Stage(last, port) as released,
+        ThreadPoolExecutor(jobs) as pool,
+    ):
         try:
             list(pool.map(search, range(jobs)))
             end_s = time.monotonic() + 60 * shrink_minutes
-            list(pool.map(shrink, failures))
+            list(pool.map(shrink, failures if shrink_minutes else ()))
         finally:
             tested.interrupt()
             released.interrupt()
     print(f"{len(failures)} of {len(played)} stories failed", "" if files else f"from seed {first}")
-    sys.exit(bool(failures))
+    print(f"{len(different)} of {len(compared)} passing stories differ from the last release")
+    sys.exit(bool(failures or different))
 
 
 if __name__ == "__main__":

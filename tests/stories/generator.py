@@ -3,39 +3,45 @@
 from random import Random
 from typing import TypeVar
 
-from .story import DEPLOYMENTS, KINDS, WITH_HANDLER, Step, Story
+from .story import DELAYS_S, DEPLOYMENTS, KEYED, KINDS, TRANSACTIONS, WITH_HANDLER, Step, Story
 
 T = TypeVar("T")
 
-_VERBS = {
-    "send": 8, "join": 6, "stop": 4, "drain": 2, "pause": 1,
-    "resize": 2, "spread": 1, "close": 2, "replay": 2,
-}  # fmt: skip
-# Of the stories; of the steps after which a worker runs.
-_FAULT_SHARE, _DEPLOY_SHARE = 0.25, 0.15
-_MAX_DRAWS = 1000
+# The steps while no member runs, and those with members. A story draws some of the latter, so that
+# each of them is frequent in it.
+_BETWEEN = {"send": 3, "peek": 3, "open": 2, "reset": 3, "delete": 1}
+_USUAL = {"send": 4, "join": 2, "stop": 2, "deploy": 2, "crash": 4, "redeliver": 3}
+_OTHERS = (
+    "drain", "pause", "resize", "spread", "close", "replay", "recreate", "suspend", "outage",
+    "heal", "look", "ask",
+)  # fmt: skip
+# They wait for all sends, or are sends. Traffic runs across each other step.
+_WITHOUT_TRAFFIC = ("send", "drain", "close", "replay", "recreate", "reset", "delete", "redeliver")
+_FAULT_SHARE = 0.2
+_MAX_DRAWS = 100
 
 
 def generate(seed: int) -> list[Step]:
-    """Return a story of about ten steps, at whose end each consumer group has a worker."""
+    """Return a story in which the members start, work and stop, once or twice."""
     writer = _Writer(Random(seed))
     random, story = writer.random, writer.story
-    for verb in ("topic", "group"):
-        for _ in range(random.randint(1, 2)):
+    for verb, most in ("topic", 2), ("group", 3):
+        for _ in range(random.randint(most - 1, most)):
             writer.add({verb: 1})
-    length = random.randint(4, 9)
-    fault_at = random.randrange(length) if random.random() < _FAULT_SHARE else None
-    for number in range(length):
-        writer.add(_VERBS)
-        if any(map(story.workers, story.groups)) and random.random() < _DEPLOY_SHARE:
-            writer.add({"traffic": 1})
-            writer.add({"deploy": 1})
-        if number == fault_at:
-            writer.add({"traffic": 1})
-            writer.add({"restart": 1, "kill": 1})
-    while not all(map(story.workers, story.groups)):
-        writer.add({"join": 1})
-    writer.add({"send": 1})
+    verbs = _USUAL | dict.fromkeys(random.sample(_OTHERS, 3), 2)
+    has_fault = random.random() < _FAULT_SHARE
+    for _ in range(random.randint(1, 2)):
+        for name in list(story.members):
+            writer.take(Step("crash", name)) or writer.take(Step("stop", name))
+        for _ in range(random.randint(1, 3)):
+            writer.add(_BETWEEN)
+        writer.add({"send": 1})
+        while not all(map(story.workers, story.groups)):
+            writer.add({"join": 1})
+        for _ in range(random.randint(2, 4)):
+            writer.add(verbs)
+        if has_fault:
+            has_fault = not writer.add({"restart": 1, "kill": 1})
     return story.steps
 
 
@@ -44,13 +50,26 @@ class _Writer:
         self.random = random
         self.story = Story([Step("start", random.choices(DEPLOYMENTS, (3, 3, 1, 2))[0])])
 
-    def add(self, verbs: dict[str, int]) -> None:
+    def add(self, verbs: dict[str, int]) -> bool:
         for _ in range(_MAX_DRAWS):
             (verb,) = self.random.choices(list(verbs), list(verbs.values()))
             # Several draws, so that a verb with many rules keeps its weight.
-            if any(self.story.add(self._draw(verb)) for _ in range(20)):
-                return
+            if any(self.take(self._draw(verb)) for _ in range(20)):
+                return True
         raise AssertionError(f"no step of {verbs} can follow {self.story.steps}")
+
+    def take(self, step: Step) -> bool:
+        """Add a step if it is allowed; a series of joins or of stops shares its traffic."""
+        story = self.story
+        if not story.allows(step):
+            return False
+        is_series = step.verb == story.steps[-1].verb in {"join", "stop"}
+        if step.verb not in (*_WITHOUT_TRAFFIC, "topic", "group") and not is_series:
+            group = story.groups.get(step.group or step.name)
+            topic = self._pick(*group.topics.split(",") if group else story.topics)
+            while not story.add(self._send(topic, step.seconds + 3)):
+                pass
+        return story.add(step)
 
     def _pick(self, *values: T) -> T:
         return self.random.choice(values)
@@ -58,67 +77,99 @@ class _Writer:
     def _one_in(self, count: int) -> bool:
         return not self.random.randrange(count)
 
-    def _draw(self, verb: str) -> Step:  # noqa: C901, PLR0911 (a table)
+    def _draw(self, verb: str) -> Step:  # noqa: C901, PLR0911, PLR0912 (a table)
         story, pick, number = self.story, self._pick, len(self.story.steps)
+        tool = pick("admin", "mqadmin")
         match verb:
             case "topic":
-                return Step(verb, f"T{number}", queues=pick(1, 4, 4, 8), lite=self._one_in(3))
+                return Step(verb, f"T{number}", queues=pick(1, 4, 4, 8), lite=self._one_in(6))
             case "group":
                 topics = ",".join(sorted({pick(*story.topics), pick(*story.topics)}))
-                order, start = pick("none", *KINDS), pick("earliest", "earliest", "latest")
-                tags = pick("*", "*", "a", "a||b")
-                return Step(verb, f"g{number}", topics=topics, tags=tags, order=order, start=start)
+                order, start = pick("none", "key", *KINDS), pick("earliest", "latest")
+                tags = pick("*", "*", "a", "a||b", "a||b")
+                return Step(
+                    verb,
+                    f"g{number}",
+                    sql=self._one_in(5),
+                    via=pick("send", "admin"),
+                    topics=topics,
+                    tags=tags,
+                    order=order,
+                    start=start,
+                )
             case "join":
                 return self._member(f"m{number}")
-            case "stop":
+            case "stop" | "crash":
                 return Step(verb, pick("", *story.members))
             case "send":
-                return self._send(seconds=pick(0, 0, 3))
-            case "traffic":
-                return self._send(seconds=3)
+                return self._send(pick(*story.topics), 0)
             case "resize" | "spread":
                 topic = story.topics[pick(*story.topics)]
-                return Step(verb, topic.name, queues=topic.queues + number)  # never fewer
-            case "close":
-                return Step(verb, pick(*story.topics))
+                return Step(verb, topic.name, via=tool, queues=topic.queues + number // 2)
+            case "close" | "recreate":
+                return Step(verb, pick(*story.topics), via=tool)
             case "deploy":
                 group, topics = story.groups[pick(*story.groups)], pick("", *story.topics)
+                if "||" in group.tags and self._one_in(2):
+                    return Step(verb, group.name, via="drop", seconds=2)
                 tags = "*" if group.tags == "*" else pick("*", "b||c")
                 return Step(verb, group.name, topics=topics, tags=tags, seconds=pick(0, 2))
             case "replay":
+                return Step(verb, pick(*story.groups), via=pick(tool, tool, "seek"))
+            case "reset":
+                via = pick("admin", "mqadmin", "commit", "commit", "time", "clone")
+                return Step(verb, pick(*story.groups), via=via, start=pick("earliest", "latest"))
+            case "redeliver" | "delete":
+                via = pick("each", tool) if verb == "redeliver" else tool
+                return Step(verb, pick(*story.groups), via=via)
+            case "peek" | "open" | "suspend":
                 return Step(verb, pick(*story.groups))
+            case "outage":
+                return Step(verb, pick("error", "Pause"), seconds=3)
             case "restart":
                 return Step(verb, pick("leader", "leader", "follower", "namesrv", "proxy"))
             case "kill":
-                return Step(verb, pick("leader", "leader", "follower"), seconds=pick(1, 15))
+                return Step(verb, pick("leader", "leader", "follower"), seconds=pick(1, 1, 15))
             case _:
                 return Step(verb, seconds=pick(1, 6) if verb == "pause" else 0)
 
     def _member(self, name: str) -> Step:
         pick = self._pick
-        kind = pick(*KINDS["none"], *WITH_HANDLER)
+        kind = pick(*KINDS["none"], *WITH_HANDLER * 3)
+        groups = [g for g in self.story.groups if not self.story.workers(g)] or self.story.groups
         runs = kind in WITH_HANDLER
         return Step(
             "join",
             name,
-            group=pick(*self.story.groups),
+            group=pick(*groups),
             kind=kind,
-            handler=pick("quick", "slow", "failing" if runs else "idle"),
-            batch=pick(0, 0, 0, 10) if runs else 0,
+            handler=pick(
+                "quick", "slow", "failing", *(("early", "early", "long") if runs else ("idle",))
+            ),
+            batch=pick(0, 0, 0, 10, 50) if runs else 0,
             concurrency=pick(20, 20, 1) if runs else 20,
-            threads=runs and self._one_in(3),
+            threads=runs and self._one_in(4),
+            process=runs and self._one_in(4),
         )
 
-    def _send(self, seconds: int) -> Step:
+    def _send(self, topic: str, seconds: int) -> Step:
         pick = self._pick
+        if seconds:
+            via, fate = pick(*KEYED * 4, "delay", "transaction", "grpc"), "ok"
+        else:
+            via = pick(*KEYED * 3, *DELAYS_S, *TRANSACTIONS, "queue", "grpc")
+            fate = pick("ok", "ok", "ok", "ok", "bad", "down")
+        count = pick(1, 300) if fate == "down" else 16 if seconds else pick(1, 8, 40)
         return Step(
             "send",
-            pick(*self.story.topics),
-            via=pick("send", "send", "send", "many", "batch", "delay", "transaction", "grpc"),
-            count=40 if seconds else pick(1, 8, 40),
-            producers=pick(1, 2, 3),
-            tag=pick("a", "a", "a", "b", "c"),
-            keyed=self._one_in(2),
-            equal=self._one_in(3),
+            topic,
+            via=via,
+            fate=fate,
+            count=1 if via == "slow" else count,
+            producers=1 if seconds or fate != "ok" else pick(1, 2, 3),
+            tag=pick("a", "a", "a", "b", "b", "c"),
+            keyed=via in KEYED and not self._one_in(3),
+            keys=pick(1, 8, 8),
+            equal=self._one_in(5),
             seconds=seconds,
         )

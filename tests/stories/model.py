@@ -1,7 +1,9 @@
 """Judges what the clients of a story have seen. No I/O.
 
-Each acknowledged call is stored. Each wanted message arrives, and no other. Keys keep their order.
-Graceful steps repeat nothing. Bodies identify messages, so equal bodies are counted.
+Each acknowledged call is stored. Each wanted message arrives in time, and no other. Keys keep their
+order. Graceful steps repeat nothing. Bodies identify messages, so equal bodies are counted.
+
+No exception covers a loss. Each concerns one step, and the messages of the time around it.
 """
 
 import math
@@ -12,16 +14,36 @@ from itertools import combinations
 from typing import NamedTuple
 
 from .exceptions import LITE_BACKLOG, SPLIT_NAME, Manual, Refusal
-from .story import FAULTS, PULLING, RAFT_DEPLOYMENTS, Step, Story
+from .story import (
+    CANCELLED,
+    DELAYS_S,
+    FAULTS,
+    JAVA,
+    POLLING,
+    RAFT_DEPLOYMENTS,
+    Step,
+    Story,
+)
 
 SEND_BOUND_S = 10
-# The longest pause of deliveries. Leases and the routes of clients last 30 s.
+# The longest pause of deliveries. Leases, the routes of clients and the longest back-off last 30 s.
 DELIVERY_BOUND_S, DISTURBED_BOUND_S = 20, 45
+# An exception covers the time from before its step until after it. Offsets are committed every 5 s.
+_BEFORE_S, _AFTER_S = 15, 35
+# Store times have a resolution of 1 ms, and come from another process.
+_CLOCK_S = 0.1
 
 
 class Violation(NamedTuple):
     rule: str
     text: str
+
+
+class Outcome(NamedTuple):
+    """The violations of a story; if it has none, the measurements of `comparison.py`."""
+
+    violations: list[Violation]
+    measurements: dict[str, float]
 
 
 @dataclass
@@ -47,44 +69,94 @@ class Sent:
 
 
 @dataclass
+class Event:
+    """A step with its times, and with the members that ran before or after it."""
+
+    step: Step
+    begin_s: float
+    end_s: float = math.inf
+    members: Iterable[Step] = ()
+
+    def covers(self, first_s: float, last_s: float) -> bool:
+        return self.begin_s - _BEFORE_S <= last_s and first_s <= self.end_s + _AFTER_S
+
+
+@dataclass
 class Progress:
-    """What a consumer group has done since its start or its last replay.
+    """What a consumer group has done since its start, or since its offsets were last moved.
 
     Attributes:
         since_s: it wants the messages of each subscription that were sent from then on.
-        handled: bodies, in the order in which their handlers succeeded.
+        handled: bodies, in the order in which their handlers succeeded; `times_s` has the times.
         failed: the bodies for which a handler has failed.
         returned: the bodies that were seen in the lag of its retry topics.
+        dead: its dead letters that were not redelivered.
+        not_before_s: it must get no message that was in its topic before then.
+        left_over: how often each body may return as a retry from before the move.
     """
 
     since_s: dict[Step, float] = field(default_factory=dict)
     handled: list[str] = field(default_factory=list)
     failed: set[str] = field(default_factory=set)
     returned: set[str] = field(default_factory=set)
+    times_s: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
+    dead: Counter[str] = field(default_factory=Counter)
+    not_before_s: float = -math.inf
+    left_over: Counter[str] = field(default_factory=Counter)
 
     def wants(self, sent: Sent) -> bool:
         return any(g.wants(sent.step) and sent.begin_s >= s for g, s in self.since_s.items())
 
+    def add(self, bodies: Iterable[str], now_s: float) -> None:
+        for body in bodies:
+            self.handled.append(body)
+            self.times_s[body].append(now_s)
+
 
 class Model:
-    """The history of one story; `story` has the steps that have begun."""
+    """The history of one story; `story` has the steps that have begun.
+
+    Attributes:
+        fates: the `fate` of each body, until a step repairs it.
+        outage: how handlers report that a dependency of all messages is down; "" if it is up.
+        removed: the bodies of deleted topics.
+    """
 
     def __init__(self, start: Step) -> None:
         self.story = Story([start])
         self.sent: list[Sent] = []
+        self.events: list[Event] = []
         self.progress = defaultdict[str, Progress](Progress)
+        self.fates: dict[str, str] = {}
+        self.outage = ""
+        self.removed: set[str] = set()
+        self.lacks_a_call = False
 
-    def _took(self, *verbs: str, **options: object) -> list[Step]:
+    def has(self, owner: object, name: str) -> bool:
+        """Whether this release has a name; if not, the story is not compared with another one."""
+        self.lacks_a_call |= not hasattr(owner, name)
+        return hasattr(owner, name)
+
+    def took(self, *verbs: str, **options: object) -> list[Step]:
         steps = (step for step in self.story.steps if step.verb in verbs)
         return [s for s in steps if all(getattr(s, k) == v for k, v in options.items())]
 
+    def _around(self, sent: Sent, *verbs: str) -> list[Step]:
+        found = (e for e in self.events if e.step.verb in verbs)
+        return [event.step for event in found if event.covers(sent.begin_s, sent.end_s)]
+
+    def _committed(self) -> list[Sent]:
+        return [one for one in self.sent if one.step.via not in CANCELLED]
+
     def _matching(self, name: str) -> list[Sent]:
-        return [one for one in self.sent if self.story.groups[name].wants(one.step)]
+        versions = [group for group in self.story.versions if group.name == name]
+        return [one for one in self._committed() if any(g.wants(one.step) for g in versions)]
 
     def unfinished(self, group: str) -> Counter[str]:
-        progress = self.progress[group]
-        wanted = (one.body for one in self.sent if one.queue and progress.wants(one))
-        return Counter(wanted) - Counter(progress.handled)
+        progress, now = self.progress[group], self.story.groups[group]
+        sent = (one for one in self._committed() if one.queue and now.wants(one.step))
+        wanted = Counter(one.body for one in sent if progress.wants(one))
+        return wanted - Counter(progress.handled) - progress.dead
 
     def awaited(self) -> dict[str, list[str]]:
         """Return the bodies that running members must still get, by consumer group."""
@@ -97,10 +169,12 @@ class Model:
 
     @property
     def delivery_bound_s(self) -> int:
-        return DISTURBED_BOUND_S if self._took(*FAULTS, "resize", "spread") else DELIVERY_BOUND_S
+        slow = self.took(*FAULTS, "resize", "spread", "recreate", "crash", "outage")
+        slow += self.took("send", fate="down") + [m for m in self.took("join") if m.kind in JAVA]
+        return DISTURBED_BOUND_S if slow else DELIVERY_BOUND_S
 
     def unstored(self, stored: Counter[str]) -> Counter[str]:
-        return Counter(one.body for one in self.sent if one.queue) - stored
+        return Counter(one.body for one in self._committed() if one.queue) - stored
 
     def judge_arrivals(self) -> Iterator[Violation]:
         for group, bodies in self.awaited().items():
@@ -108,79 +182,112 @@ class Model:
 
     def judge_log(self, stored: Counter[str]) -> Iterator[Violation]:
         yield from _some("not stored", "", self.unstored(stored))
-        if not self._may_store_twice():
-            yield from _some("stored twice", "", stored - Counter(one.body for one in self.sent))
-        slow = (one for one in self.sent if one.queue and one.end_s - one.begin_s > SEND_BOUND_S)
+        allowed = [*self._committed(), *filter(self._may_store_twice, self.sent)]
+        yield from _some("stored too often", "", stored - Counter(one.body for one in allowed))
+        slow = (one for one in self.sent if one.queue and one.step.via != "slow")
+        slow = (one for one in slow if one.end_s - one.begin_s > SEND_BOUND_S)
         yield from _some("slow send", "", (one.body for one in slow if not self._may_block(one)))
 
     def judge_group(self, group: str, stored: Counter[str]) -> Iterator[Violation]:
-        progress, matching = self.progress[group], {m.body: m for m in self._matching(group)}
-        handled = Counter(progress.handled)
+        progress, sent = self.progress[group], self._matching(group)
+        matching = {one.body: one for one in reversed(sent)}
+        handled = Counter(body for body in progress.handled if body not in self.removed)
         yield from _some("unwanted", group, handled.keys() - matching.keys())
-        if not self._may_repeat(group):
-            yield from _some("repeated", group, handled - stored)
-        if self.story.groups[group].order == "none":
-            return
+        known = [matching[body] for body in handled if body in matching]
+        dead = (matching[body] for body in progress.dead if body in matching)
+        yield from _some("dead letter", group, (one.body for one in dead if one.step.fate == "ok"))
+        due = ((one.body, one.begin_s + DELAYS_S.get(one.step.via, 0) - _CLOCK_S) for one in known)
+        yield from _some("early", group, (b for b, s in due if progress.times_s[b][0] < s))
+        young = {
+            m.body for m in sent if m.step.is_held or m.end_s + _CLOCK_S > progress.not_before_s
+        }
+        old = (handled - progress.left_over).keys() & matching.keys() - young
+        yield from _some("from before its start", group, old)
+        repeats = (handled - stored - progress.left_over).items()
+        excess = (b for b, n in repeats if n > stored[b] * self._allowed_repeats(group, b))
+        yield from _some("repeated", group, excess)
+        if self.story.groups[group].order != "none":
+            yield from _some("reordered", group, self._swapped(group, known))
+
+    def _swapped(self, group: str, handled: list[Sent]) -> Iterator[str]:
         by_key = defaultdict[object, list[Sent]](list)
-        for one in (matching[body] for body in handled if body in matching):
-            if one.key and not one.step.equal:
+        for one in handled:
+            if one.key and not one.step.equal and one.step.fate != "bad":
                 by_key[one.step.name, one.key].append(one)
-        swapped = (
-            f"{first.body} before {second.body}"
-            for messages in by_key.values()
-            for first, second in combinations(messages, 2)
-            if second.precedes(first) and not self._may_overtake(group, first, second)
-        )
-        yield from _some("reordered", group, swapped)
+        for messages in by_key.values():
+            for first, second in combinations(messages, 2):
+                if second.precedes(first) and not self._may_overtake(group, first, second):
+                    yield f"{first.body} before {second.body}"
 
     # --- exceptions ---------------------------------------------------------------------------
 
-    def _lost_master(self) -> bool:
+    def _lost_master(self, sent: Sent) -> bool:
         has_masters = self.story.deployment not in RAFT_DEPLOYMENTS
-        return has_masters and bool(self._took(*FAULTS, name="leader"))
+        return has_masters and any(step.name == "leader" for step in self._around(sent, *FAULTS))
 
-    def _may_store_twice(self) -> Manual | None:
+    def _may_store_twice(self, sent: Sent) -> Manual | None:
         is_spread = self.story.deployment != "single"
-        return Manual.RETRY_ELSEWHERE if is_spread and self._lost_master() else None
+        return Manual.RETRY_ELSEWHERE if is_spread and self._lost_master(sent) else None
 
     def _may_block(self, sent: Sent) -> Manual | None:
-        if not self._lost_master():
+        if not self._lost_master(sent):
             return None
         if self.story.deployment == "single":
             return Manual.OUTAGE
         return Manual.KEYS_WAIT if sent.key else None
 
-    def _may_wait(self, group: str, body: str) -> Manual | None:
-        polls = any(member.kind == "PullConsumer" for member in self.story.workers(group))
-        progress = self.progress[group]
-        is_retry = body in progress.failed or body in progress.returned
-        return Manual.NO_RETRIES if polls and is_retry else None
+    def _may_wait(self, group: str, body: str) -> Manual | bool:
+        """Neither reason is left at the end of a story."""
+        polls = any(member.kind in POLLING for member in self.story.workers(group))
+        is_retry = polls and body in self.progress[group].returned
+        return Manual.NO_RETRIES if is_retry else self.fates.get(body) == "down"
 
-    def _may_repeat(self, group: str) -> Manual | None:
-        if self._took("kill", name="leader"):
-            return Manual.KILL_REPEATS
-        members = self._took("join", group=group) * (1 + len(self._took("deploy", name=group)))
-        pulling = [m.kind for m in members if m.kind in PULLING and m.handler != "idle"]
-        if len(pulling) > 1 and "PullConsumer" in pulling:
-            return Manual.POLLED_QUEUE_MOVES
-        is_ordered = self.story.groups[group].order != "none"
-        if is_ordered and len(members) > 1 and {*pulling} - {"PullConsumer"}:
-            if any(member.kind not in PULLING for member in members):
-                return Manual.ORDERED_TO_POPS
-            return Manual.LOST_NOTE if self._took("restart") else None
-        return None
+    def _allowed_repeats(self, group: str, body: str) -> int:
+        """A step allows one repeat for each change of the members that it causes."""
+        first_s, last_s = (pick(self.progress[group].times_s[body]) for pick in (min, max))
+        # A message that keeps failing holds its queue's offset back.
+        if not any(one.step.fate == "down" and one.begin_s < first_s for one in self.sent):
+            last_s = max(self.progress[group].times_s[body][:-1], default=first_s)
+        allowed = 0
+        for event in self.events:
+            members = [m for m in event.members if m.group == group and m.handler != "idle"]
+            if event.covers(first_s, last_s) and self._may_repeat(group, event.step, members):
+                allowed += 2 * len(members) if event.step.verb == "deploy" else 1
+        return allowed
+
+    def _may_repeat(self, group: str, step: Step, members: list[Step]) -> Manual | None:
+        is_own = step.name in (group, *(m.name for m in members))
+        is_change = is_own and step.verb in {"join", "stop", "deploy"}
+        moves_queues = is_change or step.verb in {*FAULTS, "resize", "spread", "recreate"}
+        kinds, ever = {m.kind for m in members}, {m.kind for m in self.took("join", group=group)}
+        is_shared = len(members) > 1 or step.verb == "deploy"
+        has_notes = self.story.groups[group].order != "none" and ever & {"Consumer", "loop"}
+        reasons = {
+            Manual.KILL_REPEATS: (step.verb, step.name) == ("kill", "leader"),
+            Manual.KILLED_WORKER: step.verb == "crash" and is_own,
+            Manual.CLASSIC_STOPS: moves_queues and kinds & {*JAVA},
+            Manual.POLLED_QUEUE_MOVES: moves_queues and is_shared and "PullConsumer" in kinds,
+            Manual.ORDERED_TO_POPS: moves_queues and has_notes and ever - {"Consumer", "loop"},
+            Manual.LOST_NOTE: step.verb == "restart" and has_notes,
+        }
+        return next((reason for reason, applies in reasons.items() if applies), None)
 
     def _may_overtake(self, group: str, first: Sent, second: Sent) -> Manual | None:
+        """Only messages on both sides of a change of their topic's queues may be swapped."""
+        found = (e for e in self.events if e.covers(second.begin_s, first.end_s))
+        verbs = {event.step.verb for event in found if event.step.name == first.step.name}
         if first.queue == second.queue:
             return None
-        if self._took("resize", name=first.step.name):
+        if "resize" in verbs:
             return Manual.RESIZE
-        polls = self._took("join", group=group, kind="PullConsumer")
-        return Manual.UNORDERED_CUT if polls and self._took("spread") else None
+        polls = self.took("join", group=group, kind="PullConsumer")
+        return Manual.UNORDERED_CUT if polls and "spread" in verbs else None
 
     def may_report(self, problem: str) -> Manual | None:
         """Return why `doctor` may name a problem although all messages are handled."""
-        return Manual.SPLIT_KEYS if "in two queues" in problem and self._took("resize") else None
+        if "fails for most" in problem and self.took("send", fate="bad"):
+            return Manual.DEAD_LETTERS
+        return Manual.SPLIT_KEYS if "in two queues" in problem and self.took("resize") else None
 
     def may_refuse(self, step: Step) -> Refusal | None:
         """Return the refusal that would prevent harm at this step, which is the last one."""
@@ -189,7 +296,7 @@ class Model:
             readers = [name for name, group in story.groups.items() if group.reads(step.name)]
             is_read = readers and all(map(story.workers, readers))
             is_drained = is_read and story.steps[-2].verb in {"drain", "close"}
-            return LITE_BACKLOG if self._took("send", name=step.name) and not is_drained else None
+            return LITE_BACKLOG if self.took("send", name=step.name) and not is_drained else None
         if step.verb == "replay" and story.groups[step.name].order == "lite":
             places = {(one.key, one.queue) for one in self._matching(step.name)}
             return SPLIT_NAME if len(places) > len(dict(places)) else None

@@ -13,12 +13,14 @@ from shutil import copytree
 from tempfile import TemporaryDirectory
 
 from ledgermq.local.ports import release_block, reserve_block
+from tests.interop import jvm
 from tests.interop.grpc_clients import PYTHON
+from tests.interop.java_peer import DEFAULT_VERSION
 from tests.interop.old_clients import python_package
 from tests.support.cluster import ROOT
 from tests.support.releases import ReleaseLauncher
 
-from .model import Violation
+from .model import Outcome, Violation
 from .story import FAULTS, Step, to_text
 
 # The commit's own `ledgermq` comes first, and then today's tests.
@@ -29,19 +31,36 @@ runpy.run_module("tests.stories.player", run_name="__main__")
 """
 _PORTS = {"NAMESRV_PORT": 0, "BROKER_PORT": 3, "DLEDGER_PORT": 80, "PROXY_PORT": 90}
 # Small files, and a tenth of the time after which `doctor` reports a consumer group.
-_CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500"
+_CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500\nenablePropertyFilter=true"
 _STORY_S = 600
+
+
+@contextmanager
+def java_members() -> Iterator[str]:
+    """Run `Members.java`, and yield its port."""
+    with TemporaryDirectory() as home:
+        flags = [*jvm.QUICK_FLAGS, "-Xmx512m", *jvm.isolation(Path(home))]
+        flags += "-Drocketmq.client.rebalance.waitInterval=2000", "-Drocketmq.client.logLevel=OFF"
+        classes = jvm.class_path(DEFAULT_VERSION, "rocketmq-client")
+        argv = "java", *flags, "-cp", classes, str(Path(__file__).with_name("Members.java"))
+        with subprocess.Popen(argv, env=jvm.environment(), stdout=subprocess.PIPE) as process:
+            assert process.stdout is not None
+            try:
+                yield str(int(process.stdout.readline()))
+            finally:
+                process.kill()
 
 
 class Stage(ExitStack):
     """Stories without faults share one cluster of each deployment, until the stage closes."""
 
-    def __init__(self, commit: str | None = None) -> None:
+    def __init__(self, commit: str | None, jvm_port: str) -> None:
         """Without a commit, it runs the checkout."""
         super().__init__()
         self._env = os.environ | {
             "PYTHONPATH": ReleaseLauncher(commit).import_path if commit else str(ROOT),
             "GRPC_PYTHON": str(python_package(PYTHON, with_dependencies=True)),
+            "JVM_PORT": jvm_port,
             "EXTRA_CONF": _CONF,
         }
         self._env.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -53,7 +72,7 @@ class Stage(ExitStack):
         """Make running and later calls of `play` raise `InterruptedError`."""
         self._interrupted.set()
 
-    def play(self, steps: list[Step], logs: Path | None = None) -> list[Violation]:
+    def play(self, steps: list[Step], logs: Path | None = None) -> Outcome:
         """Play a story, from any thread; if it fails, the folder `logs` gets all logs."""
         deployment = steps[0].name
         with ExitStack() as stack:
@@ -66,7 +85,7 @@ class Stage(ExitStack):
                 env = self._shared[deployment]
             home = Path(stack.enter_context(TemporaryDirectory()))
             found = _run_player(steps, env, home, self._interrupted)
-            if found and logs:
+            if found.violations and logs:
                 copytree(home, logs, dirs_exist_ok=True)
                 copytree(Path(env["STORE_ROOT"], "logs"), logs / "servers", dirs_exist_ok=True)
         return found
@@ -88,7 +107,7 @@ class Stage(ExitStack):
 
 def _run_player(
     steps: list[Step], env: dict[str, str], home: Path, interrupted: threading.Event
-) -> list[Violation]:
+) -> Outcome:
     log, verdict = home / "player.log", home / "verdict.json"
     with log.open("w") as errors, verdict.open("w") as output:
         argv, env = [sys.executable, "-c", _PLAYER, to_text(steps)], env | {"HOME": str(home)}
@@ -103,5 +122,7 @@ def _run_player(
     player.wait()
     if interrupted.is_set():
         raise InterruptedError
-    found = json.loads(verdict.read_text() or json.dumps([("no verdict", log.read_text()[-500:])]))
-    return [Violation(*fields) for fields in found]
+    if not (text := verdict.read_text()):
+        return Outcome([Violation("no verdict", log.read_text()[-500:])], {})
+    violations, measurements = json.loads(text)
+    return Outcome([Violation(*fields) for fields in violations], measurements)
