@@ -2,6 +2,7 @@
 
 import math
 import random
+import re
 import signal
 import sys
 import time
@@ -20,7 +21,7 @@ from .generator import generate
 from .model import Outcome, Violation
 from .shrinking import shrink_story
 from .stage import Stage, java_members
-from .story import Step, parse, to_text
+from .story import Step, Story, parse, to_text
 
 _PASSES = 3
 
@@ -70,6 +71,7 @@ def lasting_differences(
 @click.option("--commit", help="Test this commit instead of the checkout.")
 @click.option("--last", default=RELEASES[-1], help="The commit of the last release.")
 @click.option("--compare-every", default=5, help="Compare every Nth story, also if it passes.")
+@click.option("--without", default="^$", help="Omit the generated steps that match this pattern.")
 @click.option("--jobs", default=6, help="Stories at a time.")
 @click.option("--shrink-minutes", default=10.0, help="Then shrink the failures for this long.")
 @click.option("--out", default="build/stories", type=Path, help="For failed stories and logs.")
@@ -82,6 +84,7 @@ def main(
     commit: str | None,
     last: str,
     compare_every: int,
+    without: str,
     jobs: int,
     shrink_minutes: float,
     out: Path,
@@ -100,7 +103,8 @@ def main(
             if isinstance(source, Path):
                 name, steps = source.stem, parse(source.read_text())
             else:
-                name, steps = str(source), generate(source)
+                kept = (step for step in generate(source) if not re.search(without, str(step)))
+                name, steps = str(source), Story(kept).steps
             played.append(name)
             is_compared = len(played) % compare_every == 0
             outcome = tested.play(steps, out / name)

@@ -29,7 +29,7 @@ def subscription(group: Step) -> dict[str, Any]:
     found: dict[str, Any] = {"group": own(group.name), "timeout": TIMEOUT_S}
     if tags != ["*"] and not group.sql:
         return found | {"topics": dict.fromkeys(topics, " || ".join(tags))}
-    found["topics"] = topics if topics[1:] else topics[0]
+    found["topics"] = dict.fromkeys(topics, "*") if topics[1:] else topics[0]
     return found | ({"sql": f"TAGS IN ({', '.join(map(repr, tags))})"} if group.sql else {})
 
 

@@ -315,9 +315,10 @@ class Player:
         if step.via == "mqadmin":
             await mqadmin("deleteSubGroup", *self._cluster, "-g", own(step.name), "-r", "true")
             self._judge.old_letters.pop(step.name)
-        else:  # its retry topics stay, and the new group reads them again
-            progress.left_over += await self._judge.read_all_retries(step.name)
+        else:
             await self._admin.delete_group(own(step.name))
+        # The new group reads the retry topics that have stayed.
+        progress.left_over += await self._judge.read_all_retries(step.name)
         await self.group(self._story.groups[step.name])
 
     async def look(self, _: Step) -> None:
