@@ -184,8 +184,11 @@ class Story:
                 return step.via in KEYED if step.keyed else not topic.lite
             case "resize":  # for a minute after `spreadTopic`, only that command changes the queues
                 return not is_spread
-            case "spread" | "recreate":  # a cut waits for all messages before it
+            case "spread":  # a cut waits for all messages before it
                 return not (topic.lite or self._is_down())
+            case "recreate":  # `receive` raises while its topic is missing
+                receives = any(member.kind == "receive" for member in self.members.values())
+                return not (topic.lite or self._is_down() or receives)
             case _:
                 return True
 
