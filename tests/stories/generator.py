@@ -9,11 +9,11 @@ T = TypeVar("T")
 
 # The steps while no member runs, and those with members. A story draws some of the latter, so that
 # each of them is frequent in it.
-_BETWEEN = {"send": 3, "peek": 3, "open": 2, "reset": 3, "delete": 1}
+_BETWEEN = {"send": 3, "peek": 3, "open": 2, "reset": 3, "rewind": 1, "delete": 1}
 _USUAL = {"send": 4, "join": 2, "stop": 2, "deploy": 2, "crash": 4, "redeliver": 3}
 _OTHERS = (
     "drain", "pause", "resize", "spread", "close", "replay", "recreate", "suspend", "outage",
-    "heal", "look", "ask",
+    "heal", "look", "ask", "declare",
 )  # fmt: skip
 # They wait for all sends, or are sends. Traffic runs across each other step.
 _WITHOUT_TRAFFIC = ("send", "drain", "close", "replay", "recreate", "reset", "delete", "redeliver")
@@ -90,7 +90,9 @@ class _Writer:
                 return Step(
                     verb,
                     f"g{number}",
-                    sql=self._one_in(5),
+                    sql=self._one_in(4),
+                    timed=self._one_in(3),
+                    strict=self._one_in(5),
                     via=pick("send", "admin"),
                     topics=topics,
                     tags=tags,
@@ -106,7 +108,7 @@ class _Writer:
             case "resize" | "spread":
                 topic = story.topics[pick(*story.topics)]
                 return Step(verb, topic.name, via=tool, queues=topic.queues + number // 2)
-            case "close" | "recreate":
+            case "close" | "recreate" | "declare":
                 return Step(verb, pick(*story.topics), via=tool)
             case "deploy":
                 group, topics = story.groups[pick(*story.groups)], pick("", *story.topics)
@@ -122,7 +124,7 @@ class _Writer:
             case "redeliver" | "delete":
                 via = pick("each", tool) if verb == "redeliver" else tool
                 return Step(verb, pick(*story.groups), via=via)
-            case "peek" | "open" | "suspend":
+            case "peek" | "open" | "suspend" | "rewind":
                 return Step(verb, pick(*story.groups))
             case "outage":
                 return Step(verb, pick("error", "Pause"), seconds=3)
@@ -159,7 +161,7 @@ class _Writer:
         else:
             via = pick(*KEYED * 3, *DELAYS_S, *TRANSACTIONS, "queue", "grpc")
             fate = pick("ok", "ok", "ok", "ok", "bad", "down")
-        count = pick(1, 300) if fate == "down" else 16 if seconds else pick(1, 8, 40)
+        count = pick(1, 300) if fate == "down" else 16 if seconds else pick(1, 8, 40, 100)
         return Step(
             "send",
             topic,

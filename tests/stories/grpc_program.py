@@ -33,6 +33,7 @@ def send(topic: str, tag: str) -> None:
     for line in sys.stdin:
         message = rocketmq.Message()
         message.topic, message.tag, message.body = topic, tag, line.strip().encode()
+        message.add_property(tag, "1")
         try:
             producer.send(message)
             print(flush=True)

@@ -6,8 +6,10 @@ import os
 import sys
 import time
 import zlib
+from collections import Counter
 from collections.abc import Callable
 from contextlib import closing
+from datetime import UTC, datetime
 from typing import Any
 
 import ledgermq
@@ -30,7 +32,7 @@ def subscription(group: Step) -> dict[str, Any]:
     if tags != ["*"] and not group.sql:
         return found | {"topics": dict.fromkeys(topics, " || ".join(tags))}
     found["topics"] = dict.fromkeys(topics, "*") if topics[1:] else topics[0]
-    return found | ({"sql": f"TAGS IN ({', '.join(map(repr, tags))})"} if group.sql else {})
+    return found | ({"sql": " OR ".join(f"{tag} > 0" for tag in tags)} if group.sql else {})
 
 
 class Member:
@@ -42,6 +44,7 @@ class Member:
         self.consumer: Any = None
         self._step, self._model, self._group = step, model, model.story.groups[step.group]
         self._calls = 0
+        self._failures = Counter[str]()
 
     async def run(self) -> None:
         step = self._step
@@ -72,11 +75,13 @@ class Member:
         if group.order == "lite":
             options["keys"] = KEYS
         else:
-            options["start"] = group.start
+            is_timed = group.timed and group.start == "earliest" and not step.process
+            options["start"] = datetime(2020, 1, 1, tzinfo=UTC) if is_timed else group.start
             if step.kind != "PullConsumer":
                 options["ordered"] = group.order != "none"
         if step.kind in WITH_HANDLER:
             options |= {"concurrency": step.concurrency, "retry_delay": 0.2}
+            options |= {"max_retries": 0} if group.strict else {}
         if step.kind == "SimpleConsumer" and (step.process or step.handler == "long"):
             options["lease"] = _LEASE_S
         return options
@@ -118,13 +123,14 @@ class Member:
         self._finish(got)
 
     def _finish(self, got: MessageExt | list[MessageExt]) -> None:
-        """A failing handler fails once for a fifth of the bodies."""
+        """A failing handler fails for a fifth of the bodies: once, or up to three times."""
         progress = self._model.progress[self._group.name]
         bodies = [one.body.decode() for one in (got if isinstance(got, list) else [got])]
         error = self._error(bodies) if self._step.kind in WITH_HANDLER else None
-        bad = {body for body in bodies if not zlib.crc32(body.encode()) % 5} - progress.failed
+        bad = [b for b in bodies if self._failures[b] < 3 - zlib.crc32(b.encode()) % 15]
         if error or (bad and self._step.handler == "failing"):
-            progress.failed |= {*bodies} if error else bad
+            self._failures.update(bad)
+            progress.failed.update(bodies)
             raise error or ledgermq.Retry
         self._record(bodies)
 
@@ -133,7 +139,7 @@ class Member:
         fates = {model.fates.get(body) for body in bodies}
         if model.outage == "Pause" and model.has(ledgermq, "Pause"):
             return ledgermq.Pause(1)
-        if model.outage or "down" in fates:
+        if (model.outage or "down" in fates) and not self._group.strict:
             return ConnectionRefusedError()
         return ledgermq.Reject("no order") if "bad" in fates else None
 

@@ -88,7 +88,7 @@ class Progress:
     Attributes:
         since_s: it wants the messages of each subscription that were sent from then on.
         handled: bodies, in the order in which their handlers succeeded; `times_s` has the times.
-        failed: the bodies for which a handler has failed.
+        failed: the bodies for which a handler has failed; only these may be dead letters.
         returned: the bodies that were seen in the lag of its retry topics.
         dead: its dead letters that were not redelivered.
         not_before_s: it must get no message that was in its topic before then.
@@ -195,7 +195,11 @@ class Model:
         yield from _some("unwanted", group, handled.keys() - matching.keys())
         known = [matching[body] for body in handled if body in matching]
         dead = (matching[body] for body in progress.dead if body in matching)
-        yield from _some("dead letter", group, (one.body for one in dead if one.step.fate == "ok"))
+        yield from _some(
+            "dead letter",
+            group,
+            (one.body for one in dead if one.step.fate == "ok" or one.body not in progress.failed),
+        )
         due = ((one.body, one.begin_s + DELAYS_S.get(one.step.via, 0) - _CLOCK_S) for one in known)
         yield from _some("early", group, (b for b, s in due if progress.times_s[b][0] < s))
         young = {

@@ -212,6 +212,15 @@ class Player:
         else:
             await self._admin.create_topic(own(step.name), queues=step.queues)
 
+    async def declare(self, step: Step) -> None:
+        """Create an existing topic, as a program does at each start."""
+        before = await self._admin.settings(name := own(step.name))
+        if step.via == "mqadmin":
+            await mqadmin("updateTopic", *self._cluster, "-t", name)
+        else:
+            await self._admin.create_topic(name)
+        expect("the topic", await self._admin.settings(name), before)
+
     async def spread(self, step: Step) -> None:
         await mqadmin("spreadTopic", "-t", own(step.name), "-w", step.queues, "--ordered", "--yes")
 
@@ -250,6 +259,7 @@ class Player:
             await mqadmin("replayDeadLetters", "-g", name)
         else:
             await self._admin.replay_dead_letters(name)
+            expect("a second replay", await self._admin.replay_dead_letters(name), 0)
         self._judge.old_letters[step.name] += progress.dead
         progress.dead.clear()
 
@@ -288,6 +298,13 @@ class Player:
         progress.not_before_s = time.monotonic() * (step.start == "latest")
         progress.since_s[group] = progress.not_before_s
         await self._move(group, step.via, step.start)
+
+    async def rewind(self, step: Step) -> None:
+        """Go back to this moment, which skips nothing."""
+        name, now = own(step.name), datetime.now(UTC)
+        if self._model.took("join", group=step.name) and not self._model.took("delete"):
+            for topic in self._story.groups[step.name].topics.split(","):
+                await self._admin.reset(name, own(topic), now, skip=False)
 
     async def _move(self, group: Step, via: str, to: Any) -> None:
         name, time_ms = own(group.name), time.time_ns() // 10**6 * (to == "latest")

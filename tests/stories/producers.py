@@ -20,6 +20,11 @@ _SLOW_TRANSACTION_S = 8
 Send = Callable[[list[Sent]], Awaitable[list[object]]]
 
 
+def _labels(step: Step) -> dict[str, Any]:
+    """SQL filters read a property that has the name of the tag."""
+    return {"tag": step.tag, "properties": {step.tag: "1"}}
+
+
 @asynccontextmanager
 async def _grpc_producer(step: Step) -> AsyncIterator[Send]:
     async def confirm() -> list[object]:
@@ -40,7 +45,9 @@ async def _grpc_producer(step: Step) -> AsyncIterator[Send]:
 async def _transaction_producer(step: Step, rows: set[str]) -> AsyncIterator[Send]:
     async def send(messages: list[Sent]) -> list[object]:
         with suppress(InterruptedError):
-            async with producer.begin(own(step.name), messages[0].body, tag=step.tag) as begun:
+            async with producer.begin(
+                own(step.name), messages[0].body, **_labels(step), delay=DELAYS_S.get(step.via, 0)
+            ) as begun:
                 await asyncio.sleep(_SLOW_TRANSACTION_S * (step.via == "slow"))
                 if step.via == "rollback":
                     begun.rollback()
@@ -60,12 +67,16 @@ async def _transaction_producer(step: Step, rows: set[str]) -> AsyncIterator[Sen
 async def _python_producer(step: Step) -> AsyncIterator[Send]:
     async def send(messages: list[Sent]) -> list[object]:
         topic, bodies = own(step.name), [one.body for one in messages]
-        options: dict[str, Any] = {"tag": step.tag, "key": messages[0].key}
+        options: dict[str, Any] = _labels(step) | {"key": messages[0].key}
         delay = timedelta(seconds=DELAYS_S.get(step.via, 0))
         match step.via:
-            case "many" | "batch":
-                call: Any = producer.send_many if step.via == "many" else producer.send_batch
-                return [result.queue for result in await call(topic, bodies, **options)]
+            case "many":
+                return [sent.queue for sent in await producer.send_many(topic, bodies, **options)]
+            case "batch":
+                batch = [ledgermq.Message(topic, body, **_labels(step)) for body in bodies]
+                return [
+                    r.queue for r in await producer.send_batch(topic, batch, key=options["key"])
+                ]
             case "blocking":
                 return [(await asyncio.to_thread(blocking.send, topic, bodies[0], **options)).queue]
             case "queue":
@@ -97,7 +108,8 @@ def open_producer(step: Step, rows: set[str]) -> AbstractAsyncContextManager[Sen
 
 async def produce(step: Step, send: Send, label: str, model: Model) -> None:
     """Send one producer's messages of a step; their bodies begin with `label`."""
-    size = min(step.count, 4) if step.via in {"many", "batch"} else 1
+    most = 4 if step.seconds or step.keys > 1 else step.count
+    size = min(step.count, most) if step.via in {"many", "batch"} else 1
     for call in range(step.count // size):
         key, now_s = KEYS[call % step.keys] if step.keyed else None, time.monotonic()
         key = f"down-{key}" if step.fate == "down" else key
@@ -107,5 +119,5 @@ async def produce(step: Step, send: Send, label: str, model: Model) -> None:
         model.fates |= dict.fromkeys(bodies, step.fate)
         for n, (one, queue) in enumerate(zip(messages, await send(messages), strict=True)):
             one.queue, one.end_s = str(queue), time.monotonic()
-            one.position = n if step.via == "batch" else 0
+            one.position = n
         await asyncio.sleep(step.seconds * size / step.count)

@@ -26,8 +26,8 @@ POLLING = ("PullConsumer", "javapull")
 WITH_HANDLER = ("Consumer", "SimpleConsumer")
 # Ways to send: those that take a key, transactions, delays, and those that are cancelled.
 KEYED = ("send", "many", "batch", "blocking")
-TRANSACTIONS = ("transaction", "slow", "checked", "rollback")
-DELAYS_S = {"delay": 2, "at": 3, "level": 5, "recall": 4}
+TRANSACTIONS = ("transaction", "slow", "checked", "rollback", "timed")
+DELAYS_S = {"delay": 2, "at": 3, "level": 5, "recall": 4, "timed": 3}
 CANCELLED = ("rollback", "recall")
 
 
@@ -42,6 +42,10 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     topics: str = ""
     tags: str = "*"
     sql: bool = False
+    # Its Python members name their start by a time.
+    timed: bool = False
+    # Its handlers do not fail, and it allows no retry.
+    strict: bool = False
     order: str = "none"
     start: str = "earliest"
     # Members
@@ -162,7 +166,7 @@ class Story:
             case "stop" | "crash":
                 member = self.members.get(step.name)
                 return member is not None and (member.process or step.verb == "stop")
-            case "send" | "spread" | "resize" | "close" | "recreate":
+            case "send" | "spread" | "resize" | "close" | "recreate" | "declare":
                 return topic is not None and self._allows_in_topic(step, topic)
             case "restart" | "kill":
                 return has_raft or step.name != "follower"
@@ -204,7 +208,7 @@ class Story:
                 return bool(kinds) and kinds <= {*WITH_HANDLER, "loop", "java"}
             case "redeliver":
                 return bool(kinds) and any(s.fate == "bad" and group.wants(s) for s in self.steps)
-            case "reset" | "delete" | "peek" | "open":
+            case "reset" | "rewind" | "delete" | "peek" | "open":
                 return group.order != "lite" and not self.members_of(step.name)
             case _:
                 return False
@@ -215,7 +219,7 @@ def _may_join(member: Step, group: Step) -> bool:
     has_handler = kind in WITH_HANDLER and not member.process
     is_concurrent = has_handler and is_async and member.concurrency > 1
     handlers = {
-        "failing": has_handler or kind == "receive",
+        "failing": (has_handler or kind == "receive") and not group.strict,
         "idle": kind in {"PullConsumer", "receive"},
         "early": is_concurrent,
         "long": is_concurrent and kind == "SimpleConsumer",
@@ -224,7 +228,9 @@ def _may_join(member: Step, group: Step) -> bool:
         kind in KINDS[group.order]
         and handlers.get(member.handler, True)
         and (has_handler or is_async)
-        and not (member.process and (kind not in WITH_HANDLER or group.order == "lite"))
+        and not (
+            member.process and (kind not in WITH_HANDLER or group.order == "lite" or group.strict)
+        )
         and not (group.sql and kind in {"grpc", *JAVA})
         # A gRPC consumer cannot choose its start.
         and (kind != "grpc" or group.start == "latest")
