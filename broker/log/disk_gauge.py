@@ -59,7 +59,7 @@ class DiskGauge:
 
     Attributes:
         is_full: it has less free space than `limits.full`.
-        is_short: it takes only appends that help to free it; see `Waiting.copy_limit`.
+        is_short: it takes no sends; see `Waiting.send_limit`.
         waiting: what a leader or a master has counted last.
         spare_bytes: the size of the spare file, which causes no removal.
         rescue_bytes: how much may still be copied out of old log files on a disk without any
@@ -83,7 +83,9 @@ class DiskGauge:
         self.step_bytes = self.due_pos = self._measured_pos = math.inf
         self.listeners: list[Callable[[], None]] = []
         self._refusal: str | None = None
-        self._uses_reserve, self._takes_others = False, True
+        self._uses_reserve = False
+        # What is appended in spite of the refusal.
+        self._taken: set[Append] = set()
         self._is_urgent, self._has_grown = asyncio.Event(), asyncio.Event()
 
     @property
@@ -123,8 +125,7 @@ class DiskGauge:
         """Why messages of a kind are refused; None if they are not."""
         if self._refusal is None or self._uses_reserve:
             return None
-        is_refused = kind is Append.WAITING or (kind is Append.SEND and not self._takes_others)
-        return self._refusal if is_refused or self.is_short else None
+        return None if kind in self._taken else self._refusal
 
     @property
     def are_copies_futile(self) -> bool:
@@ -154,13 +155,16 @@ class DiskGauge:
         free, limits, waiting = self.use.free, self.limits, self.waiting
         file_bytes = self._config.mapped_file_size_commit_log
         self.is_full = free < limits.full
-        self.is_short = free < waiting.copy_limit(limits, file_bytes)
+        self.is_short = free < waiting.send_limit(limits, file_bytes)
         if self._config.clean_file_forcibly_enable:
             room = waiting.room_in_log(limits, file_bytes, self.log_bytes + free)
-            self._takes_others = True
+            takes_others = True
         else:
             room = waiting.room_beside_log(limits, free)
-            self._takes_others = room + waiting.lent_room(limits) >= 0
+            takes_others = room + waiting.lent_room(limits) >= 0
+        self._taken = {Append.COPY} if free >= waiting.delivery_limit(limits, file_bytes) else set()
+        if takes_others and not self.is_short:
+            self._taken.add(Append.SEND)
         step = _SHARE_OF_ROOM * min(room, free - max(limits.forced, limits.full))
         self.step_bytes = max(step, min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES))
         self.due_pos = self._measured_pos + self.step_bytes

@@ -48,9 +48,20 @@ class Waiting(NamedTuple):
     growth: int = 0
     deliveries: int = 0
 
-    def copy_limit(self, limits: DiskLimits, file_bytes: int) -> int:
-        """Return the free bytes below which only appends that help to free the disk are taken."""
-        needed = limits.copies + int(_COPY_FACTOR * min(self.size, file_bytes)) + self.growth
+    def _copy_room(self, file_bytes: int) -> int:
+        return int(_COPY_FACTOR * min(self.size, file_bytes)) + self.growth
+
+    def delivery_limit(self, limits: DiskLimits, file_bytes: int) -> int:
+        """Return the free bytes below which deliveries and retries wait, unless they free a file.
+
+        They leave room for the copies of three nodes on one disk, and for the notes of pops.
+        """
+        room = max(3 * self._copy_room(file_bytes), (limits.full - limits.copies) // 4)
+        return min(limits.copies + room, self.send_limit(limits, file_bytes))
+
+    def send_limit(self, limits: DiskLimits, file_bytes: int) -> int:
+        """Return the free bytes below which all sends are refused."""
+        needed = limits.copies + self._copy_room(file_bytes)
         # No file is removed above `forced`, so a higher limit would refuse appends for days.
         return max(limits.full, min(needed, limits.forced))
 

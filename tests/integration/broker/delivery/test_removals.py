@@ -148,12 +148,23 @@ async def test_due_message_in_a_younger_file_does_not_prevent_a_removal(
         app.delivery.delayed.lead(ready=False)
         command = send_request("T", properties="DELAY\x011\x02")
         assert (await broker.client.request(app.config.address, command, 60_000)).code == 0
-        set_disk(app, 0.95)
+        set_disk(app, 0.97)
         await asyncio.sleep(1.1)  # the delay of level 1
         app.delivery.delayed.lead(ready=True)
         assert await app.delivery.store_again(removal_pos)
         set_disk(app, 0.1)
         await until(lambda: app.engine.reader.max_offset("T", 0) == 1, what="the delivery")
+
+
+async def test_a_disk_that_refuses_sends_still_redelivers(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        await broker.send("T", b"x")
+        set_disk(broker.app, 0.94)
+        assert (await broker.ask(send_request("T"))).code == 14
+        for _ in range(2):
+            reply = await broker.ask(pop_request(invisibleTime=0, pollTime=20_000))
+            assert [m.body for m in decode_records(reply.body)] == [b"x"]
 
 
 async def test_commit_on_a_full_disk_is_rejected_like_a_send(tmp_path: Path) -> None:
@@ -224,7 +235,7 @@ async def test_a_recall_outlasts_copying_while_the_disk_rejects_deliveries(
                 properties = delays(TIMER_DELIVER_MS=due_ms, UNIQ_KEY=name)
                 sent = await broker.ask(send_request("T", name.encode(), properties=properties))
             assert (await recall(broker, sent.ext["recallHandle"])).code == 0
-            set_disk(app, 0.93)
+            set_disk(app, 0.97)
         await until(lambda: now_ms() > due_ms, what="the time of the delivery")
         assert await app.delivery.store_again(removal_pos)
         set_disk(app, 0.5)
