@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy
 from dataclasses import replace
 from datetime import datetime
 from math import ceil
@@ -251,6 +252,14 @@ def make_batch(topic: str, outs: Sequence[Outgoing]) -> Outgoing:
     return Outgoing(topic, packed, 0, 0, _BATCH_PROPERTIES, "", *keys)
 
 
+def with_key(message: Message, key: str | None) -> Message:
+    """Give a message the key of its call, unless it has a key or a priority of its own."""
+    if key and message.key is None and message.priority is None:
+        message = copy(message)
+        message.key = _checked_key(key)
+    return message
+
+
 class MessageSeries:
     """Prepares messages that differ only in body and id; their common parts are checked once.
 
@@ -292,7 +301,7 @@ class MessageSeries:
             InvalidArgument: as `make_message` and `prepare`.
         """
         if isinstance(body, Message):
-            return prepare(body, msg_id, compress=self._compress)
+            return prepare(with_key(body, self._key), msg_id, compress=self._compress)
         data = body_bytes(body)
         if self._shared is None:
             message = make_message(

@@ -220,6 +220,10 @@ class Model:
                 by_key[one.step.name, one.key].append(one)
         for messages in by_key.values():
             for first, second in combinations(messages, 2):
+                # The retries of `send_many` may overtake.
+                is_unordered = first.step.via == "many" and first.begin_s == second.begin_s
+                if is_unordered and self._around(first, *FAULTS, "resize", "spread"):
+                    continue
                 if second.precedes(first) and not self._may_overtake(group, first, second):
                     yield f"{first.body} before {second.body}"
 

@@ -73,7 +73,7 @@ async def _python_producer(step: Step) -> AsyncIterator[Send]:
             case "many":
                 return [sent.queue for sent in await producer.send_many(topic, bodies, **options)]
             case "batch":
-                batch = [ledgermq.Message(topic, body, **_labels(step)) for body in bodies]
+                batch = [ledgermq.Message(topic, body.encode(), **_labels(step)) for body in bodies]
                 return [
                     r.queue for r in await producer.send_batch(topic, batch, key=options["key"])
                 ]
@@ -83,10 +83,9 @@ async def _python_producer(step: Step) -> AsyncIterator[Send]:
                 options["queue"] = (await producer.queues(topic))[-1]
             case "delay" | "recall":
                 options["delay"] = delay if step.count > 1 else delay.total_seconds()
-            case "level":
-                options["delay_level"] = 2
-            case "at":
-                options["deliver_at"] = datetime.now(UTC) + delay
+            case "level" | "at":
+                at = {"deliver_at": datetime.now(UTC) + delay}
+                options |= at if step.via == "at" else {"delay_level": 2}
         result = await producer.send(topic, bodies[0], **options)
         if step.via == "recall":
             await producer.recall(result)

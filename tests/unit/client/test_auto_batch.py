@@ -120,3 +120,10 @@ async def test_other_refusal_fails_every_message_of_the_batch(producer, cluster)
     failed = [r for r in caught.value.results if isinstance(r, BrokerRefused)]
     assert len(failed) == sum(batch_sizes(cluster)) > 0
     assert {e.code for e in failed} == {215}
+
+
+async def test_the_key_of_a_call_applies_to_messages_without_one(producer):
+    queue, messages = (await producer.send("T", b"x", key="k")).queue, [Message("T", b"y")] * 8
+    for send in [producer.send_many, producer.send_batch] * 3:
+        assert {sent.queue for sent in await send("T", messages, key="k")} == {queue}
+    assert messages[0].key is None
