@@ -11,6 +11,7 @@ from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.losses import REPORTED_MS, recent_losses, record_loss
 from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.queues.tags_codes import tag_codes
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.process.metrics import Sample
 from ledgermq.remoting.bodies.health import Cause, Kind
@@ -81,17 +82,29 @@ class RemovedMessages:
             lost: Counter[str] = Counter()
             for reading in [r for r in self._backlogs.readings(group) if topic in (None, r.topic)]:
                 for queue in await self._backlogs.of_topic(group, reading):
-                    if (first := self._first_unread(group, queue)) < queue.end:
+                    if (first := await self._first_unread(group, queue)) < queue.end:
                         offsets = await removed(queue.place)
                         number = offsets.stop - max(offsets.start, first)
                         lost[reading.origin] += min(max(number, 0), queue.lag)
             for name, number in lost.items():
                 record_loss(self._engine.node, group, name, number)
 
-    def _first_unread(self, group: str, queue: Backlog) -> int:
-        """Messages of unordered pops are copied, and a running consumer has those of its pulls."""
-        has_pulled = not queue.is_popped and bool(self._clients.consumer_ids(group))
-        return queue.fetched if queue.is_unordered_pop or has_pulled else queue.head
+    async def _first_unread(self, group: str, queue: Backlog) -> int:
+        """Return the offset of the first message that a removal would take from a group.
+
+        Messages of unordered pops are copied. Those of pulls count until their commit, because a
+        restart of the consumer loses them. An offset may rest before messages with other tags.
+        """
+        first = queue.fetched if queue.is_unordered_pop else queue.head
+        members = self._clients.consumer_group(group)
+        wanted = members.subscriptions.get(queue.topic) if members else None
+        codes = tag_codes(wanted.sub_string) if wanted and wanted.expression_type == "TAG" else None
+        reader = self._engine.reader
+        if codes is None or not reader.min_offset(*queue.place) <= first < queue.end:
+            return first
+        await budget.pause()
+        found = await reader.find_later(*queue.place, first, max_count=1, max_bytes=1, codes=codes)
+        return found.offsets[0] if found.offsets else max(found.next_offset, queue.fetched)
 
     async def samples(self) -> list[Sample]:
         """Return the numbers of recently lost messages, for Prometheus."""
@@ -129,6 +142,6 @@ class RemovedMessages:
         for queue in (q for q in queues if q.waiting_ms and q.topic not in kept):
             await budget.pause()
             following = await engine.reader.queue(*queue.place).first_offset_from(pos)
-            if self._first_unread(group, queue) < following:
+            if await self._first_unread(group, queue) < following:
                 found.append(Cause(topic=queue.topic, queue_ids=[queue.queue_id], detail=detail))
         return found

@@ -1,7 +1,10 @@
 """Each consumer group whose unread messages are removed is named, and no other one."""
 
+import asyncio
+
 import pytest
 
+from ledgermq import Consumer
 from ledgermq.broker.delivery.losses import REPORTED_MS, Loss
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.delivery.test_removals import set_disk
@@ -67,6 +70,28 @@ async def test_a_filling_disk_is_announced_and_its_loss_is_named(site: Site, cap
 
     await site.admin.reset("mail", "Orders", "latest")
     await until(has_ended)
+
+
+@pytest.mark.parametrize("site", [ALONE | SMALL], indirect=True)
+async def test_pulled_messages_count_until_their_commit_but_not_other_tags(site: Site) -> None:
+    pulled = []
+
+    async def hang(message) -> None:
+        pulled.append(message)
+        await asyncio.Event().wait()
+
+    for group, tags in ("all", "*"), ("paid", "paid"), ("sent", "sent"):
+        await start_at(site, group, "earliest")
+        consumer = Consumer(group, {"Orders": tags}, site.where, drain_timeout=0.01)
+        await site.stack.enter_async_context(consumer)
+        site.stack.callback(asyncio.create_task(consumer.run(hang)).cancel)
+    for tag in "new", "paid", "paid":
+        await site.producer.send("Orders", tag=tag, body="x")
+    await until(lambda: len(pulled) == 5)
+    await site.producer.send("Orders", tag="paid", body="while the pull of sent is held")
+    await end_file(site)
+    await remove_files(site)
+    assert await metric(site) == {("all", "Orders"): 4, ("paid", "Orders"): 3}
 
 
 @pytest.mark.thorough
