@@ -105,6 +105,11 @@ class OpenTransactions:
         """Whether all half messages in the log have been read."""
         return self._next >= self._reader.max_offset(*HALVES)
 
+    @property
+    def number(self) -> int:
+        """The number of unfinished transactions, with those that the next round will read."""
+        return len(self.by_key) + len(self._ending) + self._reader.max_offset(*HALVES) - self._next
+
     def unfinished(self) -> list[Transaction]:
         """Return the open transactions, and those whose end marker is not committed yet."""
         return [*self.by_key.values(), *self._ending.values()]

@@ -105,7 +105,7 @@ class TransactionService(LeaderService):
 
     def waiting_queue(self) -> WaitingQueue:
         """Return the half messages of open transactions, as if they were the last ones."""
-        first = self._reader.max_offset(*HALVES) - len(self._open.by_key)
+        first = self._reader.max_offset(*HALVES) - (self._open.number if self.is_ready else 0)
         return WaitingQueue(HALVES, first, copies=1)
 
     def end(self, request: EndRequest) -> None:

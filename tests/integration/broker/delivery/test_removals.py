@@ -167,6 +167,15 @@ async def test_a_disk_that_refuses_sends_still_redelivers(tmp_path: Path) -> Non
             assert [m.body for m in decode_records(reply.body)] == [b"x"]
 
 
+async def test_half_messages_reserve_room_before_a_round_reads_them(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
+        await broker.create_topic("T")
+        halves = [await producer.half(broker.app, b"x") for _ in range(3)]
+        assert broker.app.delivery.transactions.waiting_queue().first == 0
+        assert await producer.end(broker.app, halves[0], COMMIT) == 0
+        assert broker.app.delivery.transactions.waiting_queue().first == 1
+
+
 async def test_commit_on_a_full_disk_is_rejected_like_a_send(tmp_path: Path) -> None:
     """After SYSTEM_BUSY the broker would run a one-way commit again and again."""
     async with StandaloneBroker(tmp_path) as broker, producing() as producer:
