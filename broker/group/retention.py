@@ -14,6 +14,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import pairwise
+from typing import Final
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
@@ -35,6 +36,9 @@ from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import peek_record
 
 log = logging.getLogger(__name__)
+
+# How long a full leader waits for a removal before it hands over, if the followers need it too.
+_REMOVAL_MS: Final = 3000
 
 
 class Retention:
@@ -91,6 +95,10 @@ class Retention:
         self._requested_begin = self._percent = 0
         # The copies of a removal fill all disks alike, so they are no reason to hand over.
         self._keeps_lead = False
+        # When the disk last had room, or a removal was decided (steady clock).
+        self._room_ms = -math.inf
+        # The followers' last report, and the bytes to remove for it.
+        self._report = 0, 0
         self._spare = SpareFile(config, log_server.host, self.gauge)
         self.clock = AgeClock(log_server.wall_ms, log_server.host.mono_ms, last_store_ms)
         # First index of a complete file -> store time of its last message, and when that was read
@@ -105,11 +113,25 @@ class Retention:
         """Report the disk to the log: a full leader hands over, if a follower has room."""
         self._keeps_lead &= self._log.is_leader
         self._percent = reported_percent(self._config, self.gauge.use, self.gauge.limits)
-        self._log.report_disk(min(self._percent, 99) if self._keeps_lead else self._percent)
+        if not self.gauge.is_full:
+            self._room_ms = self._log.host.mono_ms()
+        stays = self._keeps_lead or self._awaits_removal()
+        self._log.report_disk(min(self._percent, 99) if stays else self._percent)
         # A follower soon reports the effect of a removal, and a leader soon sees that report.
         is_near = self._log.is_leader and self._log.disk_percents()[1] > self._percent
         if self.gauge.excess or (is_near and self._is_low()):
             self.gauge.hurry()
+
+    def _awaits_removal(self) -> bool:
+        """Disks that fill alike seem to have room at the followers, whose reports are older."""
+        gauge = self.gauge
+        return (
+            self._log.is_leader
+            and gauge.excess > 0
+            and gauge.use.free > gauge.limits.copies
+            and self._log.host.mono_ms() - self._room_ms < _REMOVAL_MS
+            and self._log.disk_percents()[1] >= self._config.disk_space_clean_forcibly_percent
+        )
 
     def _is_low(self) -> bool:
         return self._log.disk_percents()[0] > self._config.disk_max_used_percent
@@ -120,6 +142,9 @@ class Retention:
         reported = 0
         if config.clean_file_forcibly_enable and percent > self._percent:
             reported = reported_excess(config, percent, end_pos - self._log.begin.pos)
+            if reported and percent == self._report[0]:  # a shorter log is no new measurement
+                reported = max(reported, self._report[1])
+        self._report = percent, reported
         # The members may share a disk. If they do not, the next measurements show the rest.
         own = math.ceil(self.gauge.excess / max(len(self._log.members.now), 1))
         return Excess(own, reported, end_pos)
@@ -167,6 +192,7 @@ class Retention:
             with suppress(PeerError):  # the next check repeats it
                 await self._append(begin)
                 self._forced.removed(excess, needed, mono_ms())
+                self._room_ms = mono_ms()
         is_under_way = is_pending or begin > decided
         self._keeps_lead &= is_under_way or (
             bool(count) and self._log.ledger.end_pos > excess.end_pos

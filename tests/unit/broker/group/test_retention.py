@@ -135,6 +135,29 @@ async def test_full_disk_of_a_needed_node_removes_young_messages(group: Group) -
     assert group.asked == firsts[1:3]
 
 
+async def test_an_old_report_costs_no_more_files_when_the_log_is_shorter(group: Group) -> None:
+    group.now_ms, group.log.needed_percent = FIRST_MS, 89
+    await group.retention.check()
+    with patch.object(group.log, "snapshots") as snapshots:
+        snapshots.newest.last_index = snapshots.newest.index = group.applied
+        group.log.move_begin(group.asked[0])
+    group.pass_time(9000)
+    await group.retention.check()
+    assert len(group.asked) == 1
+
+
+@pytest.mark.parametrize(("followers", "at_first"), [(85, 99), (40, 100)])
+def test_a_full_leader_waits_for_a_removal_that_its_followers_need_too(
+    group: Group, followers: int, at_first: int
+) -> None:
+    group.retention.gauge.measure()
+    group.used_ratio, group.log.needed_percent = 0.91, followers
+    for percent in at_first, 100:
+        group.retention.gauge.measure()
+        assert group.log.own_percent == percent
+        group.pass_time(3000)
+
+
 async def test_sends_are_refused_for_the_own_disk_only(group: Group) -> None:
     group.log.others_percent = 99
     await group.retention.check()
