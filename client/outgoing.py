@@ -254,7 +254,7 @@ def make_batch(topic: str, outs: Sequence[Outgoing]) -> Outgoing:
 
 def with_key(message: Message, key: str | None) -> Message:
     """Give a message the key of its call, unless it has a key or a priority of its own."""
-    if key and message.key is None and message.priority is None:
+    if key and not message.key and message.priority is None:
         message = copy(message)
         message.key = _checked_key(key)
     return message
