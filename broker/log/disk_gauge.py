@@ -166,6 +166,7 @@ class DiskGauge:
         if takes_others and not self.is_short:
             self._taken.add(Append.SEND)
         step = _SHARE_OF_ROOM * min(room, free - max(limits.forced, limits.full))
+        step = min(step, file_bytes)  # a follower may have less room
         self.step_bytes = max(step, min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES))
         self.due_pos = self._measured_pos + self.step_bytes
         reason = None
