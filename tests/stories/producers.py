@@ -73,10 +73,11 @@ async def _python_producer(step: Step) -> AsyncIterator[Send]:
             case "many":
                 return [sent.queue for sent in await producer.send_many(topic, bodies, **options)]
             case "batch":
-                batch = [ledgermq.Message(topic, body.encode(), **_labels(step)) for body in bodies]
-                return [
-                    r.queue for r in await producer.send_batch(topic, batch, key=options["key"])
+                key = messages[0].key or ""
+                batch = [
+                    ledgermq.Message(topic, b.encode(), key=key, **_labels(step)) for b in bodies
                 ]
+                return [sent.queue for sent in await producer.send_batch(topic, batch)]
             case "blocking":
                 return [(await asyncio.to_thread(blocking.send, topic, bodies[0], **options)).queue]
             case "queue":

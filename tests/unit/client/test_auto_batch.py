@@ -126,4 +126,4 @@ async def test_the_key_of_a_call_applies_to_messages_without_one(producer):
     queue, messages = (await producer.send("T", b"x", key="k")).queue, [Message("T", b"y")] * 8
     for send in [producer.send_many, producer.send_batch] * 3:
         assert {sent.queue for sent in await send("T", messages, key="k")} == {queue}
-    assert messages[0].key is None
+    assert messages[0].key == ""
