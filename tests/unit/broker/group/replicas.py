@@ -224,6 +224,8 @@ class Replica:
         self.dispatcher = Dispatcher(
             cast(Any, self.log), self.folder / "consumequeue", self.queue_bytes, self.metadata
         )
+        # The tests decide when a round removes files.
+        self.dispatcher._keeper.remove_files_soon = lambda: None
         source = GroupSource(
             cast(Any, self.log),
             applied=lambda: self.dispatcher.applied,

@@ -295,7 +295,6 @@ async def test_round_begun_before_install_snapshot_is_abandoned(
     log.apply(TopicDelete("T"))
     move_begin(log, 2)
     monkeypatch.setattr(log, "move_begin", lambda _: pytest.fail("the begin of another log"))
-    monkeypatch.setattr(replica.dispatcher._keeper, "remove_files_soon", lambda: None)
     await replica.follow()
     saving, go_on = asyncio.Event(), asyncio.Event()
 
@@ -351,7 +350,6 @@ async def test_trim_begun_before_install_snapshot_saves_no_snapshot(
     await replica.snapshot()
     theirs = replica.log.snapshots.newest
     assert theirs is not None
-    monkeypatch.setattr(replica.dispatcher._keeper, "remove_files_soon", lambda: None)
     fill(replica.log, 4)
     move_begin(replica.log, 2)
     await replica.follow()
