@@ -12,6 +12,7 @@ from msgspec.structs import asdict
 from prometheus_client.parser import text_string_to_metric_families
 
 from ledgermq.broker.app import BrokerApp
+from ledgermq.broker.delivery.losses import record_loss
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.producer.producer import Producer
 from ledgermq.dledger.host import Host
@@ -99,7 +100,9 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
         requests = {s["operation"]: n for s, n in found["ledgermq_archive_requests_total"]}
         assert (requests["put"] > 0, requests["delete"]) == (True, 0)
         assert found["ledgermq_archive_failing"] == found["ledgermq_archive_gaps"] == [(common, 0)]
-        known = set(found) | set(await scrape(name_server_port))
+        record_loss((await group.leader()).node, "stock", "Orders", 1)
+        await group.send("Orders")  # it is committed after the loss
+        known = {*found, *await scrape(port), *await scrape(name_server_port)}
         assert used_names() - known == set()
 
 
