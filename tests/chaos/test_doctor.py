@@ -105,7 +105,7 @@ def far_behind(cluster: Cluster, follower: Node) -> Iterator[None]:
 
 
 @contextmanager
-def nearly_full(cluster: Cluster, node: Node) -> Iterator[None]:
+def full_disk(cluster: Cluster, node: Node) -> Iterator[None]:
     """Restart a broker on a small disk, which another file fills."""
     store = node.folder / "store"
     cluster.kill9(node)
@@ -139,8 +139,8 @@ def test_a_group(tmp_path: Path) -> None:
              f"the clock of the broker {one.address} differs from this machine's", r"\+\d\d s"),
             (lambda: far_behind(cluster, one),
              f"the follower {one.address} of {GROUP} is behind", r"\d{8} bytes behind the leader"),
-            (lambda: nearly_full(cluster, one),
-             f"the disk of the broker {one.address} is nearly full", r"\d\d% used"),
+            (lambda: full_disk(cluster, one),
+             f"the disk of the broker {one.address} is full, so it refuses sends", r"\d% full"),
             (lambda: killed(cluster, one), f"the group {GROUP} lacks nodes", one.name),
             (lambda: killed(cluster, one, leader), f"the group {GROUP} has no leader", "."),
         ]  # fmt: skip
