@@ -3,9 +3,11 @@
 import asyncio
 import gc
 import weakref
+from contextlib import suppress
 
 import pytest
 
+from ledgermq.base.errors import ConnectionLostError
 from ledgermq.remoting import frame
 from ledgermq.remoting.client import RemotingClient
 from tests.support import until
@@ -84,6 +86,8 @@ async def test_invalid_frame_leaves_nothing_behind(running, header, caplog):
     client.send_bytes(frame.json_frame(header, b""))
     counts = relayed.relay.counts
     await until(lambda: client.closed or (counts.requests == 2 and not session._open))
+    with suppress(ConnectionLostError):  # the client may still close at the invalid response
+        await relayed.route("T")
     assert (await relayed.ask(send_request("T"))).code == 0
     assert [record for record in caplog.records if record.exc_info] == []
 
