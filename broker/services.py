@@ -34,6 +34,12 @@ class BrokerService:
     def lead(self, ready: bool) -> None:
         """Start a leader's work when the broker accepts messages; stop when it no longer does."""
 
+    async def handed_over(self) -> None:
+        """Wait until clients can do without this node, which stops and has handed leadership over.
+
+        The node forwards requests meanwhile. It cancels the wait when no other node leads.
+        """
+
     def status(self) -> Mapping[str, str]:
         """Return entries for the broker's runtime information."""
         return {}
@@ -49,6 +55,11 @@ class Services(list[BrokerService]):
         """Pass a change of leadership on."""
         for service in self:
             service.lead(ready)
+
+    async def handed_over(self) -> None:
+        """Wait for each service."""
+        for service in self:
+            await service.handed_over()
 
     def status(self) -> dict[str, str]:
         """Return the entries of all."""

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from subprocess import DEVNULL, PIPE, STDOUT
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.override import override
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.bodies.route import LOAD_BALANCER
@@ -32,19 +33,19 @@ class Holder:
     Attributes:
         kind: how the address reaches this node, for operators.
         problem: why this node cannot take or release the address; "" if it can.
-        on_problem: is called with whether there is a problem, when that changes.
     """
 
     kind = LOAD_BALANCER
 
-    def __init__(self) -> None:
+    def __init__(self, on_problem: Callable[[bool], None]) -> None:
+        """`on_problem` is called with whether there is a problem, when that changes."""
         self.problem = ""
-        self.on_problem: Callable[[bool], None] = lambda _: None
+        self._on_problem = on_problem
 
     def _report(self, problem: str) -> None:
         before, self.problem = self.problem, problem
         if bool(problem) != bool(before):
-            self.on_problem(bool(problem))
+            self._on_problem(bool(problem))
 
     async def start(self) -> None:
         """Prepare to hold the address, as a node that does not lead yet."""
@@ -61,18 +62,21 @@ class CommandHolder(Holder):
 
     kind = "command"
 
-    def __init__(self, command: str, disconnect: Callable[[], None]) -> None:
+    def __init__(
+        self, command: str, disconnect: Callable[[], None], on_problem: Callable[[bool], None]
+    ) -> None:
         """Prepare the holder.
 
         Args:
             command: the program and its arguments, quoted as for a shell.
             disconnect: closes the connections that the release of the address would cut silently.
         """
-        super().__init__()
+        super().__init__(on_problem)
         self._words = shlex.split(command)
         self._disconnect = disconnect
         self._leads = False
         self._is_closed = False
+        self._kept_until_ms = 0
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -93,6 +97,13 @@ class CommandHolder(Holder):
         if self._task is not None:
             await self._task
 
+    def keep(self, *, is_kept: bool) -> None:
+        """Set whether a former leader puts off its `down`, for as long as an `up` may take.
+
+        No longer, because some commands can take an address only after its release.
+        """
+        self._kept_until_ms = mono_ms() + int(_TIMEOUT_S * 1000) if is_kept else 0
+
     async def _follow_role(self) -> None:
         # A killed predecessor of this process may have left the address on this machine.
         is_released, ups = False, 0
@@ -104,7 +115,7 @@ class CommandHolder(Holder):
                 is_up = await self._run("up")
                 pause_s = _REPEATS_S[min(ups, 1)] if is_up else _RETRY_S
                 ups += is_up
-            elif ups and not self._is_closed:
+            elif (ups or mono_ms() < self._kept_until_ms) and not self._is_closed:
                 pause_s, ups = _RELEASE_S, 0
             elif not is_released:
                 self._disconnect()

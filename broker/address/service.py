@@ -20,8 +20,9 @@ from ledgermq.remoting.message.ids import pack_host
 from ledgermq.remoting.server import RemotingServer
 
 from .holder import CommandHolder, Holder
+from .move import wait_for_move
 from .other_nodes import OtherNodes
-from .shared_socket import SharedSocket
+from .shared_socket import ExternalSocket, SharedSocket
 from .wake_up import WakeUp
 
 _CHECK_S = 0.25
@@ -47,14 +48,14 @@ class GroupAddress(BrokerService):
         self._others = OtherNodes(node.linked_addresses, tls, broker.access.sign)
         self._wake_up = WakeUp(broker, self._others, node.slow_peers)
         self._tasks: list[asyncio.Task[None]] = []
-        config = broker.config
-        self._holder = Holder()
-        if config.group_address_socket_dir:
-            self._holder = SharedSocket(
-                config, config.group_address_socket_dir, server.listener_for
-            )
+        self._tls = tls
+        config, on_problem = broker.config, broker.registrar.withhold_group_address
+        self._holder = Holder(on_problem)
+        if folder := config.group_address_socket_dir:
+            kind = ExternalSocket if config.group_address_socket_external else SharedSocket
+            self._holder = kind(config, folder, server.listener_for, on_problem)
         elif config.group_address_command:
-            self._holder = CommandHolder(config.group_address_command, self._disconnect)
+            self._holder = CommandHolder(config.group_address_command, self._disconnect, on_problem)
 
     @override
     async def start(self) -> None:
@@ -63,7 +64,6 @@ class GroupAddress(BrokerService):
         Raises:
             CallerError: the shared socket cannot be opened.
         """
-        self._holder.on_problem = self._node.on_address_problem
         await self._holder.start()
         self._tasks = [asyncio.create_task(self._resolve()), asyncio.create_task(self._check())]
 
@@ -75,6 +75,12 @@ class GroupAddress(BrokerService):
             self._wake_up.watch()
         else:
             self._wake_up.stop()
+
+    @override
+    async def handed_over(self) -> None:
+        if isinstance(self._holder, CommandHolder):
+            broker = self._broker
+            await wait_for_move(broker.config, self._holder, self._tls, broker.access.sign)
 
     @override
     def status(self) -> dict[str, str]:

@@ -22,6 +22,7 @@ from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 
 from .holder import Holder
+from .mqaddress.sockets import offer_name
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +41,11 @@ class SharedSocket(Holder):
     kind = "shared socket"
 
     def __init__(
-        self, config: BrokerConfig, folder: Path, serve: Callable[[socket.socket], Acceptor]
+        self,
+        config: BrokerConfig,
+        folder: Path,
+        serve: Callable[[socket.socket], Acceptor],
+        on_problem: Callable[[bool], None],
     ) -> None:
         """Prepare the holder.
 
@@ -48,7 +53,7 @@ class SharedSocket(Holder):
             folder: where the nodes have their Unix sockets.
             serve: returns a stopped acceptor that hands a socket's connections to the broker.
         """
-        super().__init__()
+        super().__init__(on_problem)
         host, port = config.group_place
         self._family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._host = config.bind_address
@@ -120,13 +125,17 @@ class SharedSocket(Holder):
                 return stalled
             if not sockets:
                 return e
+        self._hold(sockets)
+        self._offer(sockets)
+        return None
+
+    def _hold(self, sockets: list[socket.socket]) -> None:
+        self._cleanup.callback(self._ports_held.clear)
         for listening in sockets:
             port = _Port(listening, self._serve(listening.dup()))
             self._cleanup.callback(port.close)
             self._ports_held.append(port)
         self.lead(self._leads)
-        self._offer(sockets)
-        return None
 
     def _bind(self) -> list[socket.socket]:
         with ExitStack() as opened:
@@ -148,21 +157,13 @@ class SharedSocket(Holder):
         is_stalled = False
         for path in sorted(self._folder.glob(f"{self._prefix}*.sock")):
             with socket.socket(socket.AF_UNIX) as link:
-                link.settimeout(_RECEIVE_S)
                 try:
-                    with _short_name(path) as name:
-                        link.connect(name)
-                    group, descriptors, *_ = await asyncio.to_thread(
-                        socket.recv_fds, link, 1024, len(self._ports)
-                    )
+                    group, sockets = await self._receive_from(link, path)
                 except (TimeoutError, BlockingIOError):
                     is_stalled = True
                     continue
                 except OSError:  # the file of a killed node
                     continue
-            sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
-            for received in sockets:
-                received.set_inheritable(False)
             if group == self._group.encode() and len(sockets) == len(self._ports):
                 return sockets
             for received in sockets:
@@ -170,6 +171,20 @@ class SharedSocket(Holder):
         if is_stalled:
             raise TimeoutError
         return []
+
+    async def _receive_from(
+        self, link: socket.socket, path: Path
+    ) -> tuple[bytes, list[socket.socket]]:
+        link.settimeout(_RECEIVE_S)
+        with _short_name(path) as name:
+            link.connect(name)
+        text, descriptors, *_ = await asyncio.to_thread(
+            socket.recv_fds, link, 1024, len(self._ports)
+        )
+        sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+        for received in sockets:
+            received.set_inheritable(False)
+        return text, sockets
 
     def _offer(self, sockets: list[socket.socket]) -> None:
         self._folder.mkdir(parents=True, exist_ok=True)
@@ -201,8 +216,41 @@ class SharedSocket(Holder):
         if self._obtaining is not None:
             self._obtaining.cancel()
             await asyncio.wait([self._obtaining])
-        self._ports_held.clear()
         self._cleanup.close()
+
+
+class ExternalSocket(SharedSocket):
+    """The sockets of `mqaddress socket`, which may start later than this node, and restart.
+
+    They are useless after its end, because its container gets a new network.
+    """
+
+    @override
+    async def start(self) -> None:
+        self._obtaining = asyncio.create_task(self._follow())
+
+    async def _follow(self) -> None:
+        path = self._folder / offer_name(self._ports[0])
+        while True:
+            cause = "it has ended"
+            try:
+                with self._cleanup, socket.socket(socket.AF_UNIX) as link:
+                    _, sockets = await self._receive_from(link, path)
+                    self._hold(sockets)
+                    if len(sockets) == len(self._ports):
+                        self._report("")
+                        link.settimeout(0)
+                        await self._loop.sock_recv(link, 1)
+            except OSError as e:
+                cause = e.strerror or str(e)
+            problem = (
+                f"`mqaddress socket` passes no sockets at {path}: {cause}. Start it; with Compose"
+                " it is the service `network`"
+            )
+            if not self.problem:
+                log.warning("groupAddress: %s", problem)
+            self._report(problem)
+            await asyncio.sleep(_RECEIVE_S)
 
 
 class _Port:
@@ -223,6 +271,7 @@ class _Port:
 
     def close(self) -> None:
         self._stop()
+        self._acceptor.close()
         self._socket.close()
 
     def _stop(self) -> None:

@@ -247,6 +247,11 @@ def _check_timing(config: BrokerConfig, place: Place) -> list[str]:
 
 
 def _check_group_address(config: BrokerConfig, place: Place) -> list[str]:
+    if config.group_address_socket_external and not config.group_address_socket_dir:
+        return [
+            f"{place('group_address_socket_external')}: groupAddressSocketExternal needs"
+            " groupAddressSocketDir. Set it, or remove this key"
+        ]
     ways = {
         "groupAddressCommand": "group_address_command",
         "groupAddressSocketDir": "group_address_socket_dir",

@@ -10,6 +10,7 @@ from ledgermq.base.config.paths import path_of
 from ledgermq.base.config.properties import DEFAULT, NO_EFFECT
 from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 from ledgermq.base.net.listening import EVERY_ADDRESS
+from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.override import override
 from ledgermq.process.configuration import ServerConfig
 from ledgermq.process.restrictions import RESTRICTIONS
@@ -101,7 +102,7 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
     @property
     def raft_bind_address(self) -> str:
         """Where this node listens for its peers: everywhere, unless all are on its machine."""
-        hosts = [host for host, _ in self.dleger_peers.values()]
+        hosts = [host_to_dial(*peer) for peer in self.dleger_peers.values()]
         return self.raft_address[0] if all(map(is_loopback, hosts)) else EVERY_ADDRESS[0]
 
     @property

@@ -302,6 +302,11 @@ class ServiceKeys:
         "For nodes on one machine: they listen on the port of groupAddress together, and exchange"
         " that socket through this folder", ours=True, inert=GROUP_ONLY,
     )  # fmt: skip
+    group_address_socket_external: bool = key(
+        "groupAddressSocketExternal", v.boolean, False,
+        "For containers with separate networks: `mqaddress socket` opens that socket, in the"
+        " container that publishes its port", ours=True, inert=GROUP_ONLY,
+    )  # fmt: skip
     notify_consumer_ids_changed_enable: bool = key(
         "notifyConsumerIdsChangedEnable", v.boolean, True,
         "Notify a consumer group's members at once when they change", live=True,

@@ -7,11 +7,12 @@ last one must not wait: docker and systemd kill processes that take long to stop
 Java and Go producers ask for the route every 30 s. Until then they send to the old leader, unless
 their route has a group address or write aliases; Go producers never get aliases. While such a
 producer is connected, the node forwards its sends as a follower, and stops when all have asked.
+It also forwards while a command moves the group address: see `address/move.py`.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.tasks import cancel_all, wait_up_to
@@ -29,6 +30,7 @@ _STEP_S = 1.5
 # Without a majority for this long no step can succeed; a connection that was reset is back sooner.
 _ALONE_S = 0.3
 _ROUTES_S = 2.0
+_ADDRESS_S = 10.0
 # Longest time for which a producer uses an old route, and some for its requests.
 _OLD_ROUTES_S = 35.0
 # No event reports that time has passed, that a client's host has acknowledged a response, or that
@@ -55,10 +57,40 @@ class LeadershipTransfer:
         # Producers at a group address follow the leader without a new route.
         self._languages = set if registrar.routes_have_group_address() else languages
 
-    async def run(self) -> None:
-        """Hand leadership over, if this node leads; forward the sends of old routes."""
+    async def run(self, wait_for_address: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Hand leadership over, if this node leads; forward sends until they go elsewhere.
+
+        Args:
+            wait_for_address: returns when the group address no longer leads to this node.
+        """
+        if not await self._hand_over():
+            return
+        moving = asyncio.create_task(wait_for_address())
+        moving.add_done_callback(lambda _: self._gate.changed.set())
+        try:
+            await asyncio.gather(self._wait_for_routes(), self._forward_during(moving))
+        finally:
+            await cancel_all(moving)
+        await self._forward_for_old_routes()
+        # It may lead again: as a preferred leader, or because the new leader stops too.
+        if await self._hand_over():
+            await self._wait_for_routes()
+
+    async def _forward_during(self, moving: asyncio.Task[None]) -> None:
+        def has_other_leader() -> bool:
+            return self._node.leader_address is not None and self._log.members.sees_majority
+
+        has_moved = await wait_for(moving.done, self._gate.changed, has_other_leader, _ADDRESS_S)
+        if not has_moved and has_other_leader():
+            log.warning(
+                "groupAddress has not reached another node within %d s, so sends may fail after"
+                " this stop. Check groupAddressCommand with `mqadmin doctor`",
+                _ADDRESS_S,
+            )
+
+    async def _forward_for_old_routes(self) -> None:
         rerouted = {OWN_LANGUAGE}
-        if not await self._hand_over() or self._languages() <= rerouted:
+        if self._languages() <= rerouted:
             return
         if not await self._registrar.lacks_write_aliases():
             rerouted |= ALIAS_LANGUAGES
@@ -71,7 +103,6 @@ class LeadershipTransfer:
             _OLD_ROUTES_S,
         )
         await self._wait(lambda: self._node.ready or self._languages() <= rerouted, _OLD_ROUTES_S)
-        await self._hand_over()  # a preferred leader may have got leadership back
 
     async def _hand_over(self) -> bool:
         """Hand leadership over, if this node leads; whether another one leads instead."""
@@ -92,7 +123,6 @@ class LeadershipTransfer:
             log.warning("leadership could not be handed over; the other nodes will elect a leader")
             return False
         await self._wait(lambda: not self._gate.holding)
-        await self._wait_for_routes()
         return True
 
     def _is_over(self) -> bool:

@@ -50,7 +50,6 @@ class Supervisor(BrokerService):
         self._slow_follower = SlowFollower(engine.log.core, clients, is_balanced=is_balanced)
         self._waited_for = ""
         self._was_removed = False
-        engine.node.on_address_problem = registrar.withhold_group_address
 
     @override
     def jobs(self) -> Iterable[Job]:

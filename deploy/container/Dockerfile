@@ -36,6 +36,7 @@ RUN useradd --uid 3000 --no-create-home rocketmq \
     && for program in mqnamesrv mqbroker mqproxy mqadmin mqshutdown; do \
         printf '#!/bin/sh\nexec /opt/ledgermq/bin/%s "$@"\n' "$program" >"$program"; \
     done \
+    && chmod +x mq* \
     && mkdir ../store ../namesrv ../logs ../run \
     && chown -R 3000:0 "$HOME" \
     && chmod -R g=u "$HOME"

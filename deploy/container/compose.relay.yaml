@@ -3,15 +3,15 @@
 # If clients reach that port under another address, write RELAY_ADDRESS=HOST:PORT into the file .env.
 # For Java up to 4.5.0, add compose.relay-vip.yaml too.
 services:
-  network:
-    ports:
-      - "${HOST_IP:-127.0.0.1}:${RELAY_PORT:-8090}:${RELAY_PORT:-8090}"
   relay:
     image: ledgermq
     pull_policy: never
-    network_mode: service:network
     depends_on: [network]
-    environment: {NAMESRV_ADDR: "127.0.0.1:9876", RELAY_ADDRESS: "${RELAY_ADDRESS:-}"}
+    environment:
+      NAMESRV_ADDR: "127.0.0.1:9876"
+      LEDGERMQ_LOOPBACK_HOSTS: "namesrv.:9876 network.:10917 n0.:10911 n1.:10921 n2.:10931"
+      RELAY_ADDRESS: "${RELAY_ADDRESS:-}"
+    ports: ["${HOST_IP:-127.0.0.1}:${RELAY_PORT:-8090}:${RELAY_PORT:-8090}"]
     restart: unless-stopped
     command:
       - sh

@@ -16,6 +16,7 @@ from contextlib import suppress
 from ledgermq.base.errors import FrameError, shortened
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.dial import TlsError, dial
+from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import cancel_all
 
@@ -341,7 +342,7 @@ async def _dial(address: tuple[str, int], wire: Wire, name: str, tls: ClientTls 
         OSError: no address could be reached.
     """
     loop = asyncio.get_running_loop()
-    host, port = address
+    host, port = host_to_dial(*address), address[1]
     errors: list[OSError] = []
     for *_, found in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
         # A link-local address of IPv6 needs its interface.

@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.addresses import split_address
+from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import encryption
 from ledgermq.remoting import frame
@@ -76,7 +77,7 @@ class Server:
 
     def _connect(self) -> socket.socket:
         place = split_address(self._address) or ("", 0)
-        opened = socket.create_connection(place, _TIMEOUT_S)
+        opened = socket.create_connection((host_to_dial(*place), place[1]), _TIMEOUT_S)
         if self._tls is not None and self._tls.is_required:
             opened = self._tls.context().wrap_socket(opened, server_hostname=place[0])
         return opened

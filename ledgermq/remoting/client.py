@@ -10,6 +10,7 @@ from ledgermq.base.errors import ConnectError, RequestTimeoutError
 from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.dial import dial
 from ledgermq.base.net.keepalive import enable_keepalive
+from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.shared_tasks import SharedTasks
 from ledgermq.base.tasks import current_task_cancelled
@@ -184,9 +185,9 @@ async def _dial(
     sends its first packet at once.
     """
     loop = asyncio.get_running_loop()
-    addresses = [host]
-    if not _is_ip(host):
-        found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    addresses = [host_to_dial(host, port)]
+    if not _is_ip(addresses[0]):
+        found = await loop.getaddrinfo(addresses[0], None, type=socket.SOCK_STREAM)
         found.sort(key=lambda info: info[0] != socket.AF_INET)
         addresses = [str(info[4][0]) for info in found]
     errors: list[OSError] = []

@@ -94,7 +94,7 @@ class RemotingServer:
     def listener_for(self, listening: socket.socket) -> Acceptor:
         """Return a stopped listener that serves the connections of a socket; `close` closes it."""
         listener = Acceptor([listening], self._gate or self._make_connection)
-        self._servers.append(listener)
+        self._servers = [*(one for one in self._servers if one.sockets), listener]
         return listener
 
     async def stop_listening(self) -> None:

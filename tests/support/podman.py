@@ -76,7 +76,7 @@ def require_image() -> None:
         if run("podman", "image", "exists", BASE).returncode:
             _create_base()
         _skip_unless("podman", "run", "--rm", "--network=none", BASE, "true")
-        _build()
+        build(ROOT, IMAGE)
         output("podman", "image", "prune", "--force", "--filter=until=168h")
 
 
@@ -96,8 +96,9 @@ def _create_base() -> None:
     archive.unlink()
 
 
-def _build() -> None:
-    file = ROOT / "deploy/container/Dockerfile"
+def build(sources: Path, image: str) -> None:
+    """Build the Dockerfile of these sources."""
+    file = sources / "deploy/container/Dockerfile"
     # For a package index with a private CA. Only pip reads this file, and only during the build.
     ca = os.environ.get("PIP_CERT")
     pip = _FOLDER / "pip.conf"
@@ -105,6 +106,6 @@ def _build() -> None:
     trust = [f"--volume={ca}:/run/pip-ca.crt:ro", f"--volume={pip}:/etc/pip.conf:ro"] if ca else []
     output(
         "buildah", "build", "--isolation=chroot", "--pull-never", "--layers", "--format=docker",
-        *trust, f"--ignorefile={file}.dockerignore", f"--tag={IMAGE}", f"--file={file}", ROOT,
+        *trust, f"--ignorefile={file}.dockerignore", f"--tag={image}", f"--file={file}", sources,
         timeout_s=1800,
     )  # fmt: skip

@@ -24,6 +24,12 @@ def _floating_address(text: str) -> IPv4Address | IPv6Address:
     )
 
 
+def _port(text: str) -> int:
+    if text.isdecimal() and 2 < int(text) < 1 << 16:
+        return int(text)
+    raise argparse.ArgumentTypeError(f"{text!r} is not a port from 3 to 65535")
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="mqaddress",
@@ -43,23 +49,31 @@ def _parser() -> argparse.ArgumentParser:
     )
     for kind in (ip, service):
         kind.add_argument("action", choices=("up", "down"))
+    shared = kinds.add_parser(
+        "socket", help="instead, keep a socket open for nodes with groupAddressSocketExternal"
+    )
+    shared.add_argument("port", type=_port, help="that of groupAddress, for IPv4")
+    shared.add_argument("folder", help="the nodes' groupAddressSocketDir")
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run `mqaddress`; exit codes: 0 done or already so, 1 failed, 2 wrong usage."""
     options = _parser().parse_args(arguments)
-    is_up = options.action == "up"
     # Imported here: a floating IP need not wait for HTTP and TLS to load.
     try:
         if options.kind == "ip":
             from .floating_ip import move_ip  # noqa: PLC0415
 
-            move_ip(options.address, options.device, is_up=is_up)
+            move_ip(options.address, options.device, is_up=options.action == "up")
+        elif options.kind == "socket":
+            from .sockets import offer_sockets  # noqa: PLC0415
+
+            offer_sockets(options.port, options.folder)
         else:
             from .kubernetes import move_service  # noqa: PLC0415
 
-            move_service(options.name, options.account_dir, is_up=is_up)
+            move_service(options.name, options.account_dir, is_up=options.action == "up")
     except AddressError as e:
         sys.stderr.write(f"mqaddress: {e}\n")
         return 1

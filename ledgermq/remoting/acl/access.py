@@ -3,11 +3,12 @@
 import logging
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from pathlib import Path
 
 from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.base.net.addresses import is_loopback, split_address
+from ledgermq.base.net.loopback_hosts import hosts_by_port, is_loopback_host
 from ledgermq.remoting.codes import ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
@@ -239,11 +240,25 @@ def _only_here(handler: Handler) -> Handler:
         far, own = split_address(connection.remote), split_address(connection.local)
         if far and own and (is_loopback(far[0]) or far[0] == own[0]):
             return handler(connection, command)
-        raise PeerError(
-            ResponseCode.NO_PERMISSION,
-            "without aclEnable=true or users, the configuration can be changed only on the server's"
-            " own machine: run mqadmin there, or change its file. This request came from"
-            f" {connection.remote}",
-        )
+        if far and hosts_by_port():
+            return from_container(far[0], connection, command)
+        raise _not_from_here(connection)
+
+    async def from_container(
+        ip: str, connection: Connection, command: RemotingCommand
+    ) -> RemotingCommand | None:
+        if not await is_loopback_host(ip):
+            raise _not_from_here(connection)
+        result = handler(connection, command)
+        return await result if isinstance(result, Awaitable) else result
 
     return checked
+
+
+def _not_from_here(connection: Connection) -> PeerError:
+    return PeerError(
+        ResponseCode.NO_PERMISSION,
+        "without aclEnable=true or users, the configuration can be changed only on the server's"
+        " own machine: run mqadmin there, or change its file. This request came from"
+        f" {connection.remote}",
+    )

@@ -28,6 +28,13 @@ def page_block(text):
     return block
 
 
+def leader_of(engine):
+    """Return the service of compose.yaml that leads."""
+    lines = engine.type(f"{COMPOSE} exec n0 mqadmin clusterList").splitlines()
+    [port] = [row[3][-5:] for row in map(str.split, lines) if row[1:3] == ["RaftNode00", "0"]]
+    return {"10911": "n0", "10921": "n1", "10931": "n2"}[port]
+
+
 @contextmanager
 def running_engine(folder):
     """Yield an engine without containers. This thread is on its host, which has no route out."""
@@ -45,11 +52,11 @@ def running_engine(folder):
 class Engine:
     """Attributes: `folder` resembles the checkout; `address` is that of the host in its network."""
 
-    def __init__(self, folder, address):
-        self.folder, self.address = folder, address
+    def __init__(self, folder, address, timeout_s=600):
+        self.folder, self.address, self._timeout_s = folder, address, timeout_s
         self._socket = cache_folder().with_name("containers") / "docker.sock"
-        self._env = {"PATH": podman.ENVIRONMENT["PATH"], "HOME": str(folder)}
-        self._env["DOCKER_HOST"] = f"unix://{self._socket}"
+        self.env = {"PATH": podman.ENVIRONMENT["PATH"], "HOME": str(folder)}
+        self.env["DOCKER_HOST"] = f"unix://{self._socket}"
         self._is_ending = threading.Event()
         shutil.copytree(ROOT / "deploy/container", folder / "deploy/container")
         (folder / "deploy/container/.env").unlink(missing_ok=True)
@@ -72,8 +79,8 @@ class Engine:
 
     def run(self, script):
         return subprocess.run(
-            ["sh", "-ec", script], cwd=self.folder, env=self._env, stdin=subprocess.DEVNULL,
-            capture_output=True, text=True, timeout=600, check=False,
+            ["sh", "-ec", script], cwd=self.folder, env=self.env, stdin=subprocess.DEVNULL,
+            capture_output=True, text=True, timeout=self._timeout_s, check=False,
         )  # fmt: skip
 
     def type(self, script):
@@ -94,7 +101,7 @@ class Engine:
             assert state["Running"], self.type(f"docker logs {name} 2>&1")
             return state["Health"]["Status"] == "healthy" or self._is_ending.wait(1)
 
-        wait_until(is_healthy, 180, f"the health check of {name}")
+        wait_until(is_healthy, self._timeout_s, f"the health check of {name}")
 
     def _do_dockers_part(self):
         """Let containers reach their own published ports, and check the health of starting ones.

@@ -3,6 +3,7 @@
 import shlex
 import ssl
 import subprocess
+import time
 import urllib.request
 from functools import partial
 
@@ -10,9 +11,10 @@ import pytest
 import yaml
 
 from ledgermq import sync
-from tests.drill.containers.engine import COMPOSE, page_block
+from tests.drill.containers.clients import check_grpc
+from tests.drill.containers.engine import COMPOSE, leader_of, page_block
 from tests.interop.group_address.conftest import ONE_ROUTE, available, check_messages
-from tests.interop.grpc_clients import PYTHON, grpc_client
+from tests.interop.grpc_clients import PYTHON
 from tests.interop.old_clients import python_package
 from tests.interop.traffic import CLIENTS, Traffic
 from tests.support import podman, wait_until
@@ -21,7 +23,6 @@ from tests.support.cluster import ROOT
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
 
 NAME_SERVER = "127.0.0.1:9876"
-PORTS = {"10911": "n0", "10921": "n1", "10931": "n2"}
 SERVERS = ("namesrv", "n0", "n1", "n2", "proxy")
 # A release in which each broker has a network of its own.
 SEPARATE_NETWORKS = "8981730f"
@@ -44,17 +45,6 @@ def mqadmin(engine, line):
     return engine.type(f"{COMPOSE} exec namesrv mqadmin {line}")
 
 
-def check_grpc(engine, endpoint):
-    topic = f"Bills-{endpoint.partition('.')[0]}"
-    mqadmin(engine, f"updateTopic -c RaftCluster -t {topic}")
-    mqadmin(engine, "updateSubGroup -c RaftCluster -g billing")
-    with grpc_client("python", endpoint, engine.folder / topic) as session:
-        session.run(f"receive,topic={topic},group=billing")
-        session.run(f"send,topic={topic},kind=normal,bodies=a b c")
-        session.until(lambda: len(session.report.of("received", "receive")) >= 3, 120, "messages")
-        assert set(session.report.bodies("received", "receive")) == {"a", "b", "c"}
-
-
 def ids(engine):
     names = ("network", *SERVERS)
     return {name: engine.inspect(f"ledgermq-{name}-1")["Id"] for name in names}
@@ -64,7 +54,7 @@ def test_cluster_with_dashboard_for_this_machine_and_for_others(grpc, engine):
     start = page_block("--wait dashboard")
     assert start.splitlines()[0] in (ROOT / "README.md").read_text("utf-8")
     assert engine.type(start).count("RaftNode00") == 3
-    check_grpc(engine, "127.0.0.1:8081")
+    check_grpc(NAME_SERVER, "127.0.0.1:8081", engine.folder)
     # Java's gRPC client uses TLS by default, and accepts the certificate that mqproxy creates.
     assert "BEGIN CERTIFICATE" in ssl.get_server_certificate(("127.0.0.1", 8081), timeout=60)
     browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -77,7 +67,7 @@ def test_cluster_with_dashboard_for_this_machine_and_for_others(grpc, engine):
 
     engine.type(page_block("HOST_IP=").replace("192.168.0.11", engine.address))
     assert mqadmin(engine, "clusterList").count(f"{engine.address}:109") == 3
-    check_grpc(engine, f"{engine.address}:8081")
+    check_grpc(f"{engine.address}:9876", f"{engine.address}:8081", engine.folder)
     assert [engine.inspect(f"ledgermq-{s}-1")["RestartCount"] for s in SERVERS] == [0] * 5
 
 
@@ -90,10 +80,11 @@ def test_java_and_go_follow_a_killed_leader_and_an_upgrade(official_clients, eng
         traffic.start("java5-chosen", "java5-orderly", **ONE_ROUTE)
         traffic.start("go-send", "go-push")
         traffic.wait_steady()
-        rows = (line.split() for line in mqadmin(engine, "clusterList").splitlines())
-        [leader] = [PORTS[row[3][-5:]] for row in rows if row[1:3] == ["RaftNode00", "0"]]
+        leader, killed_s = leader_of(engine), time.monotonic()
         engine.type(f"docker kill ledgermq-{leader}-1")
         traffic.wait_steady()
+        print(pauses_s := traffic.pauses_s(killed_s))
+        assert pauses_s["java5-orderly"] < 10
         engine.type(f"docker start ledgermq-{leader}-1")
         engine.wait_until_healthy(f"ledgermq-{leader}-1")
 
@@ -107,6 +98,25 @@ def test_java_and_go_follow_a_killed_leader_and_an_upgrade(official_clients, eng
         check_messages(traffic)
 
 
+def test_any_order_of_starts_and_changes_from_any_broker(engine):
+    engine.type(f"{COMPOSE} up --detach --wait; {COMPOSE} stop")
+    for name in ("proxy", "n2", "n1", "n0", "namesrv"):
+        engine.type(f"docker start ledgermq-{name}-1")
+
+    def lists(address):
+        return address in engine.run(f"{COMPOSE} exec n0 mqadmin topicRoute -t TBW102").stdout
+
+    wait_until(lambda: lists("127.0.0.1:10911") and not lists("127.0.0.1:10917"))
+    for verb in ("start", "restart"):
+        engine.type(f"docker {verb} ledgermq-network-1")
+        ask = f"{COMPOSE} exec n0 mqadmin brokerStatus -b localhost:10917"
+        assert "groupAddressProblem" not in wait_until(lambda ask=ask: engine.run(ask).stdout)
+    engine.type(f"{COMPOSE} exec n0 mqadmin doctor")
+    change = "mqadmin updateBrokerConfig -b 127.0.0.1:10921 -k fileReservedTime -v 100"
+    engine.type(f"{COMPOSE} exec n0 {change}")
+    assert "own machine" in engine.run(f"{COMPOSE} exec proxy {change} 2>&1").stdout
+
+
 def test_relay_and_the_sidecar_of_the_manual(engine):
     engine.type(f"{COMPOSE} -f deploy/container/compose.relay.yaml up --detach --wait")
     with sync.Producer("shop", "localhost:8090") as producer:
@@ -115,13 +125,15 @@ def test_relay_and_the_sidecar_of_the_manual(engine):
     example = (ROOT / "docs/containers.md").read_text("utf-8").partition("### Sidecar")[2]
     pod = yaml.safe_load(example.split("```")[1].removeprefix("yaml"))
     [sidecar] = pod["spec"]["initContainers"]
-    # It shares the cluster's network here, in which its own port is taken.
+    # It shares the machine's network here, in which its own port is taken.
     command = shlex.join(sidecar["command"]).replace("9876", "9000")
-    options = f"--network container:ledgermq-network-1 --env NAMESRV_ADDR={NAME_SERVER}"
+    options = f"--network host --env NAMESRV_ADDR={NAME_SERVER}"
     engine.type(f"docker run --detach --name sidecar {options} {sidecar['image']} {command}")
     probe = sidecar["startupProbe"]["exec"]["command"]
     wait_until(lambda: not podman.run("podman", "exec", "sidecar", *probe).returncode, 60)
-    assert "order 1" in mqadmin(engine, "printMsg -n 127.0.0.1:9000 -t Orders")
+    assert "order 1" in engine.type(
+        "docker exec sidecar mqadmin printMsg -n 127.0.0.1:9000 -t Orders"
+    )
 
 
 def test_volumes_of_the_earlier_compose_file_keep_their_messages(engine):

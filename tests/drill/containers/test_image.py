@@ -9,6 +9,7 @@ import ssl
 import pytest
 
 from ledgermq import sync
+from tests.drill.containers.clients import check_fixture, fetch_clients
 from tests.drill.containers.engine import page_block
 from tests.support import podman, wait_until
 from tests.support.certificates import Authority
@@ -38,7 +39,18 @@ def test_single_broker_keeps_its_messages_through_a_stop(engine):
     with sync.Consumer("mail", "Orders", NAME_SERVER, start="earliest") as consumer:
         assert next(iter(consumer)).body == b"order 1"
     assert "Orders" in engine.type("docker exec broker sh mqadmin topicList")
+    assert "Orders" in engine.type("docker exec broker ./mqadmin topicList")
     assert once("--network none ledgermq ledgermq ready").returncode
+
+
+@pytest.fixture(scope="module")
+def clients(tmp_path_factory):
+    fetch_clients(tmp_path_factory.mktemp("clients"))
+
+
+@pytest.mark.interop
+def test_fixture_for_testcontainers(clients, engine):
+    check_fixture(engine)
 
 
 def test_stripped_modules_load_and_the_page_states_the_size(engine):

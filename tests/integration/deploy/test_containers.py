@@ -46,8 +46,18 @@ def test_broker_of_the_compose_file(tmp_path: Path, name: str) -> None:
     assert config.dleger_self_id == name
     assert f"sockets:{config.group_address_socket_dir}" in service["volumes"]
     ports = [port - less for port in (config.listen_port, config.group_place[1]) for less in (0, 2)]
-    published = COMPOSE["services"]["network"]["ports"]
+    published = COMPOSE["services"]["network"]["ports"] + service["ports"]
     assert {f"${{HOST_IP:-127.0.0.1}}:{port}:{port}" for port in ports} <= set(published)
+    hosts = service["environment"]["LEDGERMQ_LOOPBACK_HOSTS"].split()
+    assert {f"{name}.:{config.listen_port}", f"{name}.:{config.raft_address[1]}"} <= set(hosts)
+
+
+def test_no_service_needs_another_container_or_lacks_a_health_check() -> None:
+    """Docker restarts containers in any order, and `up --wait` of Compose 2 needs the checks."""
+    for file in FOLDER.glob("compose*.yaml"):
+        for service in yaml.safe_load(file.read_text())["services"].values():
+            assert service.get("network_mode") in {None, "host"}
+            assert "disable" not in service.get("healthcheck", {})
 
 
 def test_endpoints_for_grpc_clients(tmp_path: Path) -> None:
@@ -66,7 +76,7 @@ def test_endpoints_for_grpc_clients(tmp_path: Path) -> None:
 def test_relay_advertises_the_published_address(tmp_path: Path, address: str) -> None:
     services = yaml.safe_load((FOLDER / "compose.relay.yaml").read_text())["services"]
     vip = yaml.safe_load((FOLDER / "compose.relay-vip.yaml").read_text())["services"]
-    ports = [[port[-5:-1] for port in one["network"]["ports"]] for one in (services, vip)]
+    ports = [[port[-5:-1] for port in one["relay"]["ports"]] for one in (services, vip)]
     assert ports == [["8090"], ["8088"]]
     script = services["relay"]["command"][2].replace("$$", "$").rstrip()
     env = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin", "RELAY_ADDRESS": address}

@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import socket
+import sys
 
 import pytest
 
@@ -71,6 +72,33 @@ async def test_a_taken_port_stops_the_start_but_a_stalled_node_does_not(
         assert await node_at(config.group_address) == "n0"
 
 
+@pytest.mark.slow
+async def test_external_sockets_may_come_late_and_be_replaced(tmp_path, monkeypatch):
+    monkeypatch.setattr(shared_socket, "_UNCLAIMED_S", 60)
+    async with with_shared_socket(tmp_path, group_address_socket_external=True) as group:
+        config = group.config("n0")
+        host, port = config.group_place
+        words = "ledgermq.broker.address.mqaddress", "socket", str(port), tmp_path / "sockets"
+
+        def problems():
+            return [a.services.status().get("groupAddressProblem", "") for a in group.apps.values()]
+
+        for _ in range(2):
+            await until(lambda: all("mqaddress socket" in text for text in problems()))
+            process = await asyncio.create_subprocess_exec(sys.executable, "-m", *words)
+            try:
+                await until(lambda: not any(problems()))
+                await group.followers()
+                name = (await group.leader()).config.dleger_self_id
+                assert await node_at(f"{host}:{port - 2}") == name
+                await group.crash(name)
+                assert await node_at(config.group_address) in group.apps
+                await group.start(name)
+            finally:
+                process.kill()
+                await process.wait()
+
+
 # --- the command --------------------------------------------------------------------------------
 
 
@@ -88,7 +116,7 @@ def noting(runs, then=":"):
 
 
 async def test_up_and_down_do_not_overtake_each_other(runs):
-    command = CommandHolder(noting(runs, 'sleep 0.05; echo done >>"$0"'), lambda: None)
+    command = CommandHolder(noting(runs, 'sleep 0.05; echo done >>"$0"'), list, bool)
     await command.start()
     await until(runs.read_text)
     command.lead(True)
@@ -99,7 +127,9 @@ async def test_up_and_down_do_not_overtake_each_other(runs):
 
 
 async def test_a_failed_command_is_reported_and_retried(runs):
-    command = CommandHolder(noting(runs, 'test -e "$0.ok" || { echo no  rights; exit 3; }'), list)
+    command = CommandHolder(
+        noting(runs, 'test -e "$0.ok" || { echo no  rights; exit 3; }'), list, bool
+    )
     command.lead(True)
     await command.start()
     await until(lambda: command.problem.endswith("up ended with exit code 3: no rights"))
@@ -122,7 +152,7 @@ async def test_a_command_that_hangs_or_is_missing_blocks_no_stop(text, problem, 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", record)
     monkeypatch.setattr(holder, "_KILL_S", 60)
     monkeypatch.setattr(holder, "_TIMEOUT_S", 0.1)
-    command = CommandHolder(text, list)
+    command = CommandHolder(text, list, bool)
     await command.start()
     await command.close()
     assert problem in command.problem
@@ -172,6 +202,7 @@ async def test_routes_have_the_leader_itself_while_it_cannot_take_the_address(tm
         ("groupAddressCommand=move", "groupAddressCommand needs groupAddress"),
         ("groupAddress=a:3\ngroupAddressCommand=move 'ip", "no closing quotation"),
         ("groupAddress=a:3\ngroupAddressCommand=x\ngroupAddressSocketDir=/x", "two ways"),
+        ("groupAddress=a:3\ngroupAddressSocketExternal=true", "needs groupAddressSocketDir"),
         ("groupAddress=a:10913\ngroupAddressSocketDir=/x", "need the same port"),
     ],
 )

@@ -57,7 +57,9 @@ async def test_events_alone_advance_a_hand_over(
         leader = await group.leader()
         await group.create_topic("T")
         leader.node.commit_offset("G", "T", 0, 1)
-        await LeadershipTransfer(leader.node, leader.log, leader.gate, leader.registrar, set).run()
+        await LeadershipTransfer(leader.node, leader.log, leader.gate, leader.registrar, set).run(
+            leader.services.handed_over
+        )
         assert leader.node.leader_address
 
 

@@ -34,3 +34,12 @@ def test_only_this_machine_changes_the_configuration(code: int) -> None:
 
 def test_other_requests_come_from_everywhere() -> None:
     assert _serve(RequestCode.UPDATE_AND_CREATE_TOPIC, "10.0.0.2:5").code == 0
+
+
+async def test_loopback_hosts_count_as_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LEDGERMQ_LOOPBACK_HOSTS", "10.0.0.2:10921")
+    code = RequestCode.UPDATE_BROKER_CONFIG
+    assert (await _serve(code, "10.0.0.2:5")).code == 0
+    for stranger in ("10.0.0.3:5", "10.0.0.3 via 10.0.0.2:5"):
+        with pytest.raises(PeerError, match="run mqadmin there"):
+            await _serve(code, stranger)

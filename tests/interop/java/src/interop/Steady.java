@@ -23,7 +23,7 @@ import org.apache.rocketmq.common.message.MessageExt;
  * <p>Reflection is for what some client versions lack, or have in another package.
  */
 final class Steady {
-    private static final long SEND_PAUSE_MS = 40;
+    private static final int SEND_PAUSE_MS = 40;
     private static final Map<String, DefaultMQPushConsumer> CONSUMERS = new ConcurrentHashMap<>();
 
     private Steady() {
@@ -31,12 +31,12 @@ final class Steady {
 
     /**
      * Options: those of {@link Sending}; kind=chosen (a selector picks the queue by a key); keyCount
-     * (the keys are used in turn; by default each message has its own).
+     * (the keys are used in turn; by default each message has its own); pause (ms between sends).
      */
     static void send(Step step) throws Exception {
         DefaultMQProducer producer = Sending.started(step);
         boolean isChosen = step.text("kind").equals("chosen");
-        for (int i = 0; !step.over.await(SEND_PAUSE_MS, TimeUnit.MILLISECONDS); i++) {
+        for (int i = 0; !step.over.await(step.number("pause", SEND_PAUSE_MS), TimeUnit.MILLISECONDS); i++) {
             Message message = Sending.message(step, i);
             int key = i % step.number("keyCount", Integer.MAX_VALUE);
             message.setKeys(step.text("keys", "key") + key); // the Python client orders by it
