@@ -26,6 +26,7 @@ from ledgermq.broker.log.reserved_room import Append
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable, ConsumerGroup
+from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.message import (
     MAX_PROPERTIES_BYTES,
@@ -150,7 +151,7 @@ class InheritedRetries(LeaderTask):
         if (popped_topic or members.poppers) and retry not in (popped_topic, *members.poppers):
             yield retry
         for topic in members.pullers if retry in members.pullers else ():
-            has_mode = self._metadata.offset(group, topic, topics.REQUEST_MODE_ID)
+            has_mode = self._metadata.offset(group, topic, REQUEST_MODE_ID)
             is_popped = topic in members.poppers or (has_mode and topic not in members.pulled)
             if not (is_popped or topics.is_retry(topic)):
                 yield topics.pop_retry_topic(group, topic)

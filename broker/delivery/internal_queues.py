@@ -23,7 +23,7 @@ from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import Stored, unpack_messages
 from ledgermq.broker.queues.pulls import PullResult
-from ledgermq.broker.state.topics import LOG_POSITION_ID
+from ledgermq.broker.state.hidden_rows import LOG_POSITION_ID
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.message.record import RecordPeek, peek_record
 

@@ -7,9 +7,9 @@ import struct
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from ledgermq.broker.state.hidden_rows import JAVA_TIMER_IDS
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.offset_keys import FlatOffsets
-from ledgermq.broker.state.topics import JAVA_TIMER_IDS
 from ledgermq.remoting.names import SCHEDULE_GROUP, TIMER_TOPIC
 
 # Source: TimerCheckpoint of 5.3; docs/internals/upstream/message-format.md §7.

@@ -17,7 +17,7 @@ from itertools import takewhile
 from typing import Final
 
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.state.topics import POSTPONED_ID
+from ledgermq.broker.state.hidden_rows import POSTPONED_ID
 from ledgermq.remoting.message.properties import decode_properties, whole_number
 from ledgermq.remoting.names import RECALL_TOPIC
 

@@ -11,12 +11,13 @@ from ledgermq.base.errors import LedgerMQError, StorageError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.queues.queue_table import QueueRow
 from ledgermq.broker.queues.topic_folders import HASHED, hashed_name
+from ledgermq.broker.state.hidden_rows import QUEUE_IDS
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.parts.groups import OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
-from ledgermq.broker.state.topics import LOG_POSITION_ID, system_topics
+from ledgermq.broker.state.topics import system_topics
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -262,7 +263,7 @@ class Startup:
         for key, queues in self._metadata.offset_table().offset_table.items():
             topic, _, group = key.partition("@")
             for queue_id, offset in queues.items():
-                if queue_id >= LOG_POSITION_ID:
+                if queue_id not in QUEUE_IDS:
                     continue
                 queue = self._queues.find(topic, queue_id)
                 end = queue.max_offset if queue is not None else 0

@@ -16,13 +16,13 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import shortened
 from ledgermq.broker.state import config_json
 from ledgermq.broker.state.config_json import BrokenJsonError, broken_row
+from ledgermq.broker.state.hidden_rows import LOCKS_TERM, PRIVATE, SHOWN
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.offset_keys import HIDDEN, SHOWN, FlatOffsets, flat, nested, to_table
+from ledgermq.broker.state.offset_keys import FlatOffsets, flat, nested, to_table
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.row_journal import RowJournal
 from ledgermq.broker.state.stale_marks import MarkRow
 from ledgermq.broker.state.table_file import TableFile, metadata_files
-from ledgermq.broker.state.topics import LOCKS_TERM
 from ledgermq.dledger.disk import Disk, read_file
 from ledgermq.dledger.errors import CallerError, DiskFullError
 from ledgermq.dledger.store.segments import translated_error, translated_errors
@@ -391,7 +391,7 @@ def _offsets(data: bytes, tree: Tree) -> Content[Offsets]:
     hidden = _table(data, tree, "lmqRows")[0] if "lmqRows" in tree else {}
     offsets: Offsets = {}
     # Hidden rows among the offsets are outdated: an older release has copied them from a journal.
-    for ids, rows in (SHOWN, table), (HIDDEN, hidden):
+    for ids, rows in (SHOWN, table), (PRIVATE, hidden):
         for key, row in rows.items():
             topic, at, group = key.partition("@")
             if not at:

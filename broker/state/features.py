@@ -16,8 +16,9 @@ from ledgermq.dledger.rpc.greetings import STORES_WORD
 from ledgermq.dledger.rpc.probes import PROBES_WORD
 from ledgermq.remoting.codes import ResponseCode
 
+from .hidden_rows import KEYS_USED, PARKING_USED
 from .metadata import Metadata
-from .topics import KEYS_USED, PARKING_USED, is_retry
+from .topics import is_retry
 
 # Member id -> the words that the member has announced; None while it is not connected. An earlier
 # announcement does not count: the member may be down for a rollback.

@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Protocol
 
+from .hidden_rows import LOCK_IDS, LOCKS_TERM
 from .metadata import Metadata
 from .offset_keys import FlatOffsets
-from .topics import FIRST_LOCK_ID, LOCKS_TERM
 
 
 class _Offsets(Protocol):
@@ -19,7 +19,7 @@ class _Offsets(Protocol):
     metadata: Metadata
 
     def query_offset(self, group: str, topic: str, queue_id: int) -> int | None: ...
-    def query_offsets(self, group: str, topic: str) -> Mapping[int, int]: ...
+    def query_rows(self, group: str, topic: str) -> Mapping[int, int]: ...
     def commit_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None: ...
     def flush_offsets(self) -> None: ...
     async def put_offsets(self, offsets: FlatOffsets) -> None: ...
@@ -71,18 +71,18 @@ class LockRows:
 
     def holders(self, group: str, topic: str) -> dict[int, int]:
         """Return the holders by queue id."""
-        rows = self._node.query_offsets(group, topic).items()
-        return {n - FIRST_LOCK_ID: holder for n, holder in rows if n >= FIRST_LOCK_ID and holder}
+        rows = self._node.query_rows(group, topic).items()
+        return {LOCK_IDS.index(n): holder for n, holder in rows if n in LOCK_IDS and holder}
 
     def put(self, group: str, topic: str, queue_id: int, holder: int) -> bool:
         """Set a holder; return whether that is a change."""
-        key = group, topic, FIRST_LOCK_ID + queue_id
+        key = group, topic, LOCK_IDS[queue_id]
         if is_changed := holder != (self._node.query_offset(*key) or 0):
             self._node.commit_offset(*key, holder)
         return is_changed
 
     async def commit(self, group: str, queues: list[tuple[str, int]]) -> None:
         """Return when no failover can undo the changes of these queues."""
-        keys = [LOCKS_TERM, *((group, topic, FIRST_LOCK_ID + n) for topic, n in queues)]
+        keys = [LOCKS_TERM, *((group, topic, LOCK_IDS[n]) for topic, n in queues)]
         rows: FlatOffsets = {key: self._node.query_offset(*key) or 0 for key in keys}
         await self._node.put_offsets(rows)

@@ -27,12 +27,12 @@ from ledgermq.remoting.bodies.registration import (
 )
 from ledgermq.remoting.names import SCHEDULE_GROUP, SCHEDULE_TOPIC
 
+from .hidden_rows import QUEUE_IDS, SHOWN
 from .metadata_format import PARTS, Op, decode_op, decode_rows, encode_rows
-from .offset_keys import SHOWN, only
+from .offset_keys import only
 from .parts.base import SLICE, Change, Entry, MetadataError, Offsets, State
 from .parts.groups import OffsetsPut
 from .parts.topics import TimedTopicPut, TopicCreate, TopicPut
-from .topics import LOG_POSITION_ID
 
 _PART_OF: Final = {op: part for part in PARTS for op in part.OPS}
 
@@ -79,9 +79,7 @@ class Metadata(State):
         """Delay level -> offset of its first undelivered message, as in delayOffset.json."""
         offsets = self.offsets.get(SCHEDULE_GROUP, {}).get(SCHEDULE_TOPIC, {})
         return {
-            queue_id + 1: offset
-            for queue_id, offset in offsets.items()
-            if queue_id < LOG_POSITION_ID
+            queue_id + 1: offset for queue_id, offset in offsets.items() if queue_id in QUEUE_IDS
         }
 
     # --- applying -----------------------------------------------------------------------------

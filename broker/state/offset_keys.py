@@ -1,17 +1,11 @@
 """Consumer offsets in one flat map, for comparing those of two brokers."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
 
 from .parts.base import Offsets
-from .topics import FIRST_HIDDEN_ID, LOCKS_TERM
 
 # (group, topic, queue id) -> next offset to read.
 FlatOffsets = dict[tuple[str, str, int], int]
-# The ids that tools and Java's brokers get; the others; and those of them that a slave needs.
-SHOWN: Final = range(-(1 << 31), FIRST_HIDDEN_ID)
-HIDDEN: Final = range(FIRST_HIDDEN_ID, 1 << 31)
-FOR_SLAVES: Final = range(FIRST_HIDDEN_ID, LOCKS_TERM[2])
 
 
 def only(

@@ -14,8 +14,9 @@ from ledgermq.dledger.store.segments import translated_error
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable
 
 from . import config_json
+from .hidden_rows import PRIVATE, SHOWN
 from .metadata import Metadata
-from .offset_keys import HIDDEN, SHOWN, only
+from .offset_keys import only
 
 
 class TableFile:
@@ -129,7 +130,7 @@ def metadata_files(
 
     def offset_table() -> ConsumerOffsetTable:
         rows: Any = only(SHOWN, m.offset_rows())  # `pretty` reads them one by one
-        hidden: Any = only(HIDDEN, m.offset_rows())
+        hidden: Any = only(PRIVATE, m.offset_rows())
         version = m.version_of(m.offset_version)
         return ConsumerOffsetTable(offset_table=rows, lmq_rows=hidden, data_version=version)
 

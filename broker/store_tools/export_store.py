@@ -22,6 +22,7 @@ from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.broker.queues.consume_queue import unpack_units
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state import config_json, topics
+from ledgermq.broker.state.hidden_rows import QUEUE_IDS
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import decode_op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
@@ -218,7 +219,7 @@ def _write_tables(folder: Path, metadata: Metadata, progress: FlatOffsets, ends:
     offsets = {
         key: min(offset, ends.get(key[1:], 0))
         for key, offset in progress.items()
-        if key[1] not in _OWN_TOPICS and key[2] < topics.LOG_POSITION_ID
+        if key[1] not in _OWN_TOPICS and key[2] in QUEUE_IDS
         # In a queue of Java's pops, 0 would mean that the first message is processed.
         if key[1:] in ends or not key[1].startswith(REVIVE_PREFIX)
     }

@@ -6,7 +6,8 @@ from ledgermq.broker.archive.past_state import PastState
 from ledgermq.broker.archive.past_topic import PastTopic, Reach
 from ledgermq.broker.delivery.invisible import GroupQueue, InvisibleTable, Note, Popped
 from ledgermq.broker.delivery.pop_notes import read_notes
-from ledgermq.broker.state.topics import LOG_POSITION_ID, pop_retry_topic
+from ledgermq.broker.state.hidden_rows import QUEUE_IDS
+from ledgermq.broker.state.topics import pop_retry_topic
 from ledgermq.remoting.names import POP_GROUP, POP_TOPIC
 
 
@@ -31,7 +32,7 @@ async def past_offsets(past: PastTopic, reach: Reach) -> dict[str, dict[int, int
         found[group] = {
             q: 0 if has_retries else min(offset, popped.get(GroupQueue(group, topic, q), offset))
             for q, offset in offsets[topic].items()
-            if q < LOG_POSITION_ID
+            if q in QUEUE_IDS
         }
     return found
 

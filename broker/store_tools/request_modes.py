@@ -5,8 +5,8 @@ See `requests/consumers/assignments.py`. A group that changed from pop to pull i
 never read the retries of its popped messages.
 """
 
+from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.broker.state.offset_keys import FlatOffsets
-from ledgermq.broker.state.topics import REQUEST_MODE_ID
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.pop import POP_MODE, RequestMode
 

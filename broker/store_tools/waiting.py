@@ -18,8 +18,9 @@ from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.queues.consume_queue import Unit, unpack_units
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.state.hidden_rows import LOG_POSITION_ID
 from ledgermq.broker.state.offset_keys import from_table
-from ledgermq.broker.state.topics import LOG_POSITION_ID, find_group
+from ledgermq.broker.state.topics import find_group
 from ledgermq.remoting.names import (
     POP_GROUP,
     POP_TOPIC,

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.state.offset_keys import SHOWN
+from ledgermq.broker.state.hidden_rows import SHOWN
 from ledgermq.remoting.bodies.layout import LayoutChange, TopicLayout
 from ledgermq.remoting.bodies.lite import ANY_GROUP, UNFINISHED_FOR
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -79,7 +79,7 @@ def unfinished_before(broker: RequestContext, name: str, queue_ends: Sequence[in
     for group, settings in broker.metadata.groups.items() if ends else ():
         if not (settings.consume_message_orderly or settings.attributes):
             continue
-        offsets = broker.node.query_offsets(group, name)
+        offsets = broker.node.query_rows(group, name)
         if any(n in SHOWN for n in offsets) or settings.lite_topic == name:
             if any(offsets.get(queue_id, 0) < end for queue_id, end in ends.items()):
                 return group

@@ -11,6 +11,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.remoting.bodies.pop import (
     POP_MODE,
     PULL_MODE,
@@ -51,7 +52,7 @@ async def set_mode(
     await find_or_create(broker.node, broker.config, body.consumer_group)
     shared = min(max(body.pop_share_queue_num, 0), _MAX_SHARED)
     value = shared + 1 if body.mode == POP_MODE else _PULL
-    key = (body.consumer_group, body.topic, topics.REQUEST_MODE_ID)
+    key = (body.consumer_group, body.topic, REQUEST_MODE_ID)
     await broker.node.put_offsets({key: value})
     return response(ResponseCode.SUCCESS)
 
@@ -63,7 +64,7 @@ async def query(
     """The queues of one consumer."""
     body = AssignmentRequest.decode(command.body)
     topics.refuse_internal(body.topic)
-    stored = broker.node.query_offset(body.consumer_group, body.topic, topics.REQUEST_MODE_ID)
+    stored = broker.node.query_offset(body.consumer_group, body.topic, REQUEST_MODE_ID)
     queues = _assigned(
         broker, body, sorted(await broker.registrar.read_queues(body.topic), key=_order), stored
     )

@@ -12,8 +12,8 @@ import msgspec
 from ledgermq.base.errors import StorageError
 from ledgermq.broker.state.archive_state import ArchiveState
 from ledgermq.broker.state.expiry import Expiry
+from ledgermq.broker.state.hidden_rows import SHOWN
 from ledgermq.broker.state.stale_marks import StaleMarks
-from ledgermq.broker.state.topics import FIRST_HIDDEN_ID
 from ledgermq.broker.state.user_store import UserStore
 from ledgermq.dledger.member_list import MemberList
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -131,7 +131,7 @@ class State:
     def groups_with_offsets(self, topic: str) -> list[str]:
         """The groups that have consumed the topic, sorted."""
         rows = ((group, topics[topic]) for group, topics in self.offsets.items() if topic in topics)
-        return sorted(group for group, ids in rows if any(n < FIRST_HIDDEN_ID for n in ids))
+        return sorted(group for group, ids in rows if any(n in SHOWN for n in ids))
 
 
 class Part(ABC):

@@ -12,6 +12,7 @@ from ledgermq.admin import output
 from ledgermq.admin.cluster.cluster_state import all_brokers, order_values
 from ledgermq.admin.cluster.facts import Broker, is_marked_ordered
 from ledgermq.admin.cluster.placement import Move, check_disks, open_queues, staged
+from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.client.admin.connections import clustering_groups_of, is_broadcasting
 from ledgermq.client.admin.groups import groups_of, put_request_mode, stored_offsets
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
@@ -27,10 +28,6 @@ from .copy import FIND_QUEUES_S, add_start_offsets, create_missing
 from .copying import plan, without_reserve_time
 from .order_values import order_value, put_order_value
 from .users import copy_users
-
-# Under this queue id, the offsets of a consumer group store its `setConsumeMode`: 0 for pull, else
-# the number of shared queues + 1. See `broker/requests/consumers/assignments.py`.
-_REQUEST_MODE_ID = (1 << 16) + 1
 
 
 async def is_ordered(session: Session, brokers: Sequence[Broker], topic: str) -> bool:
@@ -118,7 +115,7 @@ async def _copy_pop_modes(
     session: Session, source: Broker, target: Broker, topics: Sequence[str]
 ) -> None:
     for (topic, group), offsets in (await stored_offsets(session, source.address)).items():
-        if topic in topics and (stored := offsets.get(_REQUEST_MODE_ID)):
+        if topic in topics and (stored := offsets.get(REQUEST_MODE_ID)):
             mode = RequestMode(
                 topic=topic, consumer_group=group, mode=POP_MODE, pop_share_queue_num=stored - 1
             )

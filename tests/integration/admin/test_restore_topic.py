@@ -20,7 +20,7 @@ from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.group import keeper
 from ledgermq.broker.group.archiving import uploader
-from ledgermq.broker.state.topics import FIRST_LOCK_ID, SUBSCRIBED_ID
+from ledgermq.broker.state.hidden_rows import LOCK_IDS, SUBSCRIBED_ID
 from ledgermq.broker.store_tools import backup
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.codes import ResponseCode
@@ -94,7 +94,7 @@ async def test_a_deleted_topic_comes_back_with_its_offsets(shop):
     for number in range(6):
         await shop.producer.send("T", f"{number}", key=f"k{number}", tag="t", properties={"a": "b"})
     await shop.admin.reset("stock", "T", "latest")
-    hidden = {(g, "T", n): 7 for g in ("stock", "idle") for n in (SUBSCRIBED_ID, FIRST_LOCK_ID)}
+    hidden = {(g, "T", n): 7 for g in ("stock", "idle") for n in (SUBSCRIBED_ID, LOCK_IDS[0])}
     await (await shop.groups[GROUP].leader()).node.put_offsets(hidden)
     await fill(shop, 40)
     before, lag = await stored(shop), await shop.admin.lag("stock")

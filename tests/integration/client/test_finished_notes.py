@@ -13,10 +13,10 @@ from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 from ledgermq.remoting.command import request
-from tests.integration.broker.delivery.test_popped import pop_request
 from tests.integration.broker.layout.pair import pair
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
+from tests.support.pops import pop_request
 from tests.support.requests import group_request
 
 pytestmark = pytest.mark.thorough

@@ -23,10 +23,10 @@ from ledgermq.remoting.bodies.registration import RESTORING, TopicConfig, retire
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.integration.admin.conftest import Result, mqadmin
-from tests.integration.broker.delivery.test_keys import Keys
 from tests.integration.proxy import test_lite as grpc
 from tests.support import free_ports, until
 from tests.support.brokers import CLUSTER, GROUP, Brokers
+from tests.support.pops import Keys
 from tests.support.requests import group_request, send_request, topic_request
 
 from .test_lite_topics import Chat, opened, takes

@@ -18,9 +18,9 @@ from ledgermq.remoting.bodies.layout import LayoutPlan
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from tests.integration.broker.delivery.test_keys import Keys
 from tests.support import free_ports, until
 from tests.support.brokers import Brokers
+from tests.support.pops import Keys
 from tests.support.requests import group_request
 
 from .test_examples import begin, finish

@@ -13,9 +13,9 @@ from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigList
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.integration.admin.conftest import mqadmin
-from tests.integration.broker.delivery.test_keys import Keys
 from tests.support import until
 from tests.support.brokers import CLUSTER, Brokers
+from tests.support.pops import Keys
 from tests.support.requests import group_request, topic_request
 
 from .test_lite_topics import Chat, opened, takes

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ledgermq.broker.state.topics import REQUEST_MODE_ID, dlq_topic
+from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
+from ledgermq.broker.state.topics import dlq_topic
 from ledgermq.remoting.bodies.registration import RESTORING
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode

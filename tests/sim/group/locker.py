@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from ledgermq.broker.state.hidden_rows import LOCK_IDS, LOCKS_TERM
 from ledgermq.broker.state.lock_rows import holder_of
-from ledgermq.broker.state.topics import FIRST_LOCK_ID, LOCKS_TERM
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode
@@ -58,7 +58,7 @@ class Locker:
                 require(is_excused, "locks_are_stored", f"the log lacks holder {n}")
 
     def _is_stored(self, n: int) -> bool:
-        stored = self._group.truth.metadata.offset(_GROUP, self._queue.topic, FIRST_LOCK_ID)
+        stored = self._group.truth.metadata.offset(_GROUP, self._queue.topic, LOCK_IDS[0])
         return stored == holder_of(f"c{n}")
 
     async def _hold(self, n: int) -> None:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from ledgermq.broker.ha import tables
-from ledgermq.broker.state import topics
+from ledgermq.broker.state.hidden_rows import SKIPPED_IDS, SUBSCRIBED_ID
 from ledgermq.broker.state.lock_rows import LockRows
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
@@ -128,7 +128,7 @@ async def test_health_names_an_inherited_holder(rig):
 
 
 async def test_hidden_rows_are_no_offsets(rig):
-    rows = {("CG", "T", n): 7 for n in range(topics.SUBSCRIBED_ID, topics.SKIPPED_IDS[1] + 1)}
+    rows = {("CG", "T", n): 7 for n in range(SUBSCRIBED_ID, SKIPPED_IDS[1] + 1)}
     await rig.app.node.put_offsets(rows)
     await rig.restart()
     config, metadata = rig.app.config, rig.app.metadata

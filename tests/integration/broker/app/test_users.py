@@ -28,12 +28,12 @@ from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.names import INTERNAL_TOPIC
 from ledgermq.remoting.response_codes import NOT_LEADER
-from tests.integration.broker.delivery.test_popped import pop_request
 from tests.integration.broker.store_tools.test_export_store import java_queues
 from tests.support import until
 from tests.support.access import APP, signed, write_rules
 from tests.support.brokers import Brokers
 from tests.support.disks import disk_at
+from tests.support.pops import pop_request
 from tests.support.requests import pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker, standalone_config
 from tests.support.users import (

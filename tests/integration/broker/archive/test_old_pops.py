@@ -7,8 +7,8 @@ import pytest
 
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import decode_records
-from tests.integration.broker.delivery.test_popped import ack_request, pop_all, pop_request
 from tests.support import until
+from tests.support.pops import ack_request, pop_all, pop_request
 from tests.support.requests import group_request, topic_request
 
 from .old_messages import archived, numbers, queue_request

@@ -12,10 +12,10 @@ from ledgermq.broker.delivery.ordered_leases import OrderedLease
 from ledgermq.remoting.message import decode_records, encode_properties
 from tests.support import until
 from tests.support.brokers import Brokers
+from tests.support.pops import pop_request
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 
-from .test_popped import pop_request
 from .test_transactions import FAST, UNKNOWN, producing
 
 HOUR_S, HOUR_MS = 3600, 3_600_000

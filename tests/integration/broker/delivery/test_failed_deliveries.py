@@ -12,8 +12,7 @@ from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.properties import expiries_of
 from tests.support import until
 from tests.support.brokers import pull_all
-
-from .test_keys import BY_KEY, Keys, started
+from tests.support.pops import BY_KEY, Keys, started
 
 PUSH = {"lmqRenewable": "true"}
 # The attributes of the consumer group, and the fields of its pops.

@@ -12,9 +12,8 @@ from ledgermq.broker.delivery.ordered_leases import OrderedLease, next_lease
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import decode_records
 from tests.support.brokers import Brokers
+from tests.support.pops import ack_request, pop_request
 from tests.support.standalone import StandaloneBroker
-
-from .test_popped import ack_request, pop_request
 
 HOLD_MS = 20_000
 

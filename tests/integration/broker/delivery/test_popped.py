@@ -12,7 +12,6 @@ import pytest
 
 from ledgermq import Producer, SimpleConsumer, sync
 from ledgermq.base import budget
-from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import popped
 from ledgermq.broker.delivery.internal_queues import NotStoredError
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, InvisibleTable, Popped
@@ -21,43 +20,12 @@ from ledgermq.broker.requests.pop import pops as pop
 from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.message import MessageExt, decode_records
+from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
+from tests.support.pops import LATER_MS, ack_request, pop_all, pop_request
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
-
-LATER_MS = 60_000
-
-
-def pop_request(**changes: object) -> RemotingCommand:
-    fields = {
-        "consumerGroup": "CG",
-        "topic": "T",
-        "queueId": -1,
-        "maxMsgNums": 32,
-        "invisibleTime": LATER_MS,
-        "pollTime": 0,
-        "bornTime": 0,
-        "initMode": 0,
-    } | changes
-    return request(RequestCode.POP_MESSAGE, {name: str(value) for name, value in fields.items()})
-
-
-def ack_request(popped: RemotingCommand, message: MessageExt, **changes: object) -> RemotingCommand:
-    retry = int(message.topic.startswith("%RETRY%"))
-    starts = dict(part.rsplit(" ", 1) for part in popped.ext["startOffsetInfo"].split(";"))
-    start = starts[f"{retry} {message.queue_id}"]
-    fields = {
-        "consumerGroup": "CG",
-        "topic": message.topic,
-        "queueId": message.queue_id,
-        "offset": message.queue_offset,
-        "extraInfo": f"{start} {popped.ext['popTime']} {popped.ext['invisibleTime']} 0 {retry} b 0",
-    } | changes
-    code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME if "invisibleTime" in changes else None
-    code = code or RequestCode.ACK_MESSAGE
-    return request(code, {name: str(value) for name, value in fields.items()})
 
 
 @pytest.mark.parametrize(
@@ -266,26 +234,6 @@ async def test_python_client(tmp_path: Path) -> None:
             await other.ack(again)
             await consumer.ack(found[0])
             assert (await group.leader()).delivery.popped.is_idle
-
-
-async def pop_all(
-    group: Brokers | StandaloneBroker, app: BrokerApp, **changes: object
-) -> list[MessageExt]:
-    """Pop and acknowledge until nothing comes for a while."""
-    found: list[MessageExt] = []
-    while True:
-        popped = await group.client.request(
-            app.config.address, pop_request(pollTime=1500, **changes), 60_000
-        )
-        if popped.code == 210:
-            return found
-        assert popped.code == 0, popped.remark
-        for message in decode_records(popped.body):
-            found.append(message)
-            reply = await group.client.request(
-                app.config.address, ack_request(popped, message), 60_000
-            )
-            assert reply.code == 0, reply.remark
 
 
 async def test_next_leader_restores_invisible_messages(tmp_path: Path) -> None:

@@ -16,9 +16,8 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
+from tests.support.pops import ack_request, pop_request
 from tests.support.requests import send_request
-
-from .test_popped import ack_request, pop_request
 
 pytestmark = pytest.mark.thorough
 

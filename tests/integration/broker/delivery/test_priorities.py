@@ -17,10 +17,9 @@ from ledgermq.remoting.message import BatchItem, decode_records, encode_batch, j
 from ledgermq.remoting.message.priority import PRIORITY
 from tests.support import until
 from tests.support.brokers import Brokers
+from tests.support.pops import ack_request, pop_request
 from tests.support.requests import send_request, topic_request
 from tests.support.standalone import StandaloneBroker
-
-from .test_popped import ack_request, pop_request
 
 RETRIES = "%RETRY%CG_T"
 

@@ -16,11 +16,11 @@ from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.disks import disk_at
+from tests.support.pops import ack_request, pop_all, pop_request
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 
 from .test_delivery import delays, now_ms, recall
-from .test_popped import ack_request, pop_all, pop_request
 from .test_transactions import COMMIT, producing
 from .test_unread import KEEP, create
 

@@ -12,10 +12,10 @@ from ledgermq.remoting.message import PropertyName, decode_records
 from tests.integration.admin.conftest import mqadmin
 from tests.support import until
 from tests.support.brokers import Brokers
+from tests.support.pops import pop_request
 from tests.support.requests import pull_request
 from tests.support.standalone import StandaloneBroker
 
-from .test_popped import pop_request
 from .test_unread import create
 
 RETRY = "%RETRY%billing_eu_orders"

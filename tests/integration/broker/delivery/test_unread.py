@@ -15,9 +15,8 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import LONG_LEASE, Brokers
+from tests.support.pops import ack_request, pop_all, pop_request
 from tests.support.standalone import StandaloneBroker
-
-from .test_popped import ack_request, pop_all, pop_request
 
 KEEP = "+keep.unread.for=CG"
 TOPIC = {"defaultTopic": "TBW102", "perm": 6, "topicFilterType": "SINGLE_TAG"}

@@ -12,9 +12,9 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records
-from tests.integration.broker.delivery.test_popped import ack_request, pop_request
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
+from tests.support.pops import ack_request, pop_request
 from tests.support.requests import pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker
 

@@ -12,8 +12,8 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.transaction import WAS_COMMITTED
 from ledgermq.remoting.message import decode_records, parse_offset_msg_id
-from tests.integration.broker.delivery.test_popped import ack_request, pop_request
 from tests.support import until
+from tests.support.pops import ack_request, pop_request
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 

@@ -16,9 +16,9 @@ from tests.integration.broker.delivery.test_failed_deliveries import (
     SHUTDOWN,
     deliver,
 )
-from tests.integration.broker.delivery.test_keys import started
 from tests.integration.broker.health.test_watch import QUICK, finding
 from tests.support import until
+from tests.support.pops import started
 
 SLOWER = [pytest.param(kind, marks=pytest.mark.thorough) for kind in ("run", "queue", "key")]
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker.app import BrokerApp
-from ledgermq.broker.state.topics import REQUEST_MODE_ID
+from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records
-from tests.integration.broker.delivery.test_popped import pop_request
 from tests.support.brokers import Brokers
+from tests.support.pops import pop_request
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 

@@ -20,7 +20,6 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.integration.broker.delivery.test_delivery import delays
-from tests.integration.broker.delivery.test_popped import ack_request, pop_request
 from tests.integration.broker.store_tools.test_import_store import (
     CLEAN,
     KILLED,
@@ -33,6 +32,7 @@ from tests.integration.broker.store_tools.test_import_store import (
 )
 from tests.support import until
 from tests.support.brokers import Brokers
+from tests.support.pops import ack_request, pop_request
 from tests.support.requests import send_request
 
 pytestmark = pytest.mark.thorough

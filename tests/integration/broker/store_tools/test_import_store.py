@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from ledgermq.broker.queues.consume_queue import pack_unit
-from ledgermq.broker.state.topics import REQUEST_MODE_ID
+from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.broker.store_tools.backup import stopped
 from ledgermq.broker.store_tools.import_store import import_java_store
 from ledgermq.dledger.errors import CallerError, DamagedError

@@ -9,7 +9,7 @@ from ledgermq.broker.interfaces import not_leader
 from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from tests.integration.broker.delivery.test_popped import pop_request
+from tests.support.pops import pop_request
 
 from .clients import running
 from .frames import plain

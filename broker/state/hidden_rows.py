@@ -1,0 +1,48 @@
+"""The rows of the offset table that are not the offsets of queues. No I/O.
+
+A row is an integer under a consumer group, a topic and an id that no queue has. It is replicated
+and deleted like an offset, and older releases keep it, so it needs no `Feature`. But an older
+leader does not update it. Never reuse an id. Times are in ms since 1970.
+"""
+
+from typing import Final
+
+from ledgermq.remoting.names import POP_GROUP, POP_TOPIC
+
+# --- who gets which ids ---------------------------------------------------------------------------
+
+QUEUE_IDS: Final = range(-(1 << 31), 65_536)
+# Tools and Java's brokers get these, in request 43 and in consumerOffset.json.
+SHOWN: Final = range(QUEUE_IDS.start, 65_543)
+# Only ledgermq's brokers get the others, and slaves get no locks.
+PRIVATE: Final = range(SHOWN.stop, 1 << 31)
+FOR_SLAVES: Final = range(SHOWN.stop, 131_071)
+
+# --- of the broker's own consumer groups ----------------------------------------------------------
+
+# The log position up to which a service's offsets are complete: `delivery/internal_queues.py`.
+LOG_POSITION_ID: Final = 65_536
+# The fields of a `JavaTimer`: `delivery/java_timer.py`.
+JAVA_TIMER_IDS: Final = 65_538, 65_539
+# A time: `delivery/recalls.py`.
+POSTPONED_ID: Final = 65_540
+# 1 once any consumer group has been ordered by key, and once a lite one may park rows.
+KEYS_USED: Final = POP_GROUP, POP_TOPIC, 65_541
+PARKING_USED: Final = POP_GROUP, POP_TOPIC, 65_542
+# Twice the term of the last leader that has stored locks, plus 1 if it knew all: `lock_rows.py`.
+LOCKS_TERM: Final = POP_GROUP, POP_TOPIC, 131_071
+
+# --- of a consumer group in a topic ---------------------------------------------------------------
+
+# 0: it pulls; else it pops, and this is the number of shared queues + 1. See `setConsumeMode`.
+REQUEST_MODE_ID: Final = 65_537
+# The time at which "latest" begins: `delivery/latest.py`.
+SUBSCRIBED_ID: Final = 65_543
+# The number of different filters, or 0 for one: `delivery/filter_conflicts.py`.
+FILTER_COUNT_ID: Final = 65_545
+# The times of the first and the last skip: `delivery/filter_conflicts.py`.
+SKIPPED_IDS: Final = 65_546, 65_547
+# The fields of a `Loss`: `delivery/losses.py`.
+LOSS_IDS: Final = range(65_557, 65_561)
+# By queue id, the hash of the client that holds the ordered lock, or 0: `lock_rows.py`.
+LOCK_IDS: Final = range(131_072, 1 << 31)
