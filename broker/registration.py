@@ -81,6 +81,7 @@ class Registrar:
         self,
         config: BrokerConfig,
         engine: Engine,
+        on_master: Callable[[str, str], None],
         *,
         tls: ClientTls | None = None,
         sign: Sign | None = None,
@@ -88,7 +89,8 @@ class Registrar:
         self._config = config
         self._engine = engine
         self._metadata = engine.metadata
-        self.on_master: Callable[[str, str], None] = lambda _clients, _slaves: None
+        self.on_master = on_master
+        self._host = config.store_host.host
         self._sides = SideCheck(
             engine,
             addresses=self._addresses_at,
@@ -150,6 +152,14 @@ class Registrar:
     def start(self) -> None:
         """Start to register."""
         self._follow_servers()
+
+    async def look_up_host(self) -> None:
+        """Tell clients and peers where this broker is, if its machine's address has changed."""
+        await self._config.store_host.look_up()
+        if (host := self._config.store_host.host) != self._host:
+            self._host = host
+            self.changed()
+            self._engine.address_changed()
 
     def changed(self) -> None:
         """Register at every name server now, because the role or the address has changed."""
@@ -253,7 +263,7 @@ class Registrar:
             await self._check_store(server)
             return True
         if self._config.follows_address:
-            await self._config.store_host.look_up()
+            await self.look_up_host()
         timeout_ms = self._config.register_broker_timeout_ms
         try:
             connection = await self._client.connect(server, timeout_ms)

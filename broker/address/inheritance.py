@@ -66,7 +66,7 @@ class Inheritance(BrokerService):
         return [leader] if (leader := self._node.leader_address) else []
 
     async def _run(self) -> None:
-        now_ms = self._broker.manager.now_ms
+        now_ms = self._broker.groups.manager.now_ms
         end_ms = now_ms() + INHERITED_MS
         while now_ms() < end_ms:
             if not (self._has_copy or self._sources()):
@@ -78,7 +78,7 @@ class Inheritance(BrokerService):
         await self._others.close()
 
     async def _copy(self) -> None:
-        version, now_ms = "", self._broker.manager.now_ms()
+        version, now_ms = "", self._broker.groups.manager.now_ms()
         if now_ms < self._kept_until_ms:
             for body in await self._others.ask_all(RequestCode.GET_BROKER_RUNTIME_INFO):
                 version = KVTable.decode(body).table.get(_VERSION, "")
@@ -89,7 +89,7 @@ class Inheritance(BrokerService):
             self._copied_version = version or self._copied_version
 
     def _take(self, bodies: list[bytes]) -> None:
-        clients, manager = self._broker.clients, self._broker.manager
+        clients, manager = self._broker.clients, self._broker.groups.manager
         groups = [group for body in bodies for group in KnownConsumers.decode(body).groups]
         clients.inherit(KnownConsumers(groups=groups), manager.now_ms())
         self._has_copy = True

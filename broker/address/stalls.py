@@ -8,7 +8,8 @@ advance and no node holds a pull of that queue.
 from collections.abc import Container
 from enum import Enum, auto
 
-from ledgermq.broker.state.clients import ConsumerGroup, Member
+from ledgermq.broker.state.clients import ConsumerGroup
+from ledgermq.broker.state.members import Member
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.bodies.stats import MessageQueue
 

@@ -91,7 +91,7 @@ class WakeUp:
     async def _watch_all(self) -> None:
         for name, group in self._clients.pulling_groups():
             for client_id, member in group.members.items():
-                if may_wake(group, member) and self._broker.manager.may_notify(name):
+                if may_wake(group, member) and self._broker.groups.manager.may_notify(name):
                     self._spawn(self._watch_consumer(name, client_id))
             await budget.pause()
 
@@ -130,7 +130,7 @@ class WakeUp:
             is_own = queue.broker_name == broker.config.broker_name
             has_moved = offset > (broker.node.query_offset(group, topic, queue_id) or 0)
             if is_own and has_moved and broker.node.may_commit(group, topic, queue_id, offset):
-                broker.commit_offsets(group, topic, {queue_id: offset})
+                broker.groups.writer.commit_offsets(group, topic, {queue_id: offset})
 
     async def _wake(self, group: str, client_id: str, lost: set[MessageQueue]) -> None:
         log.info("waking consumer %s of %s: %d of its pulls are lost", client_id, group, len(lost))
@@ -161,7 +161,7 @@ class WakeUp:
 
     async def _notify(self, group: str) -> None:
         """Tell a group's members to rebalance; other nodes reach those that this node cannot."""
-        self._broker.manager.notify(HeartbeatChange([group]))
+        self._broker.groups.manager.notify(HeartbeatChange([group]))
         if group in self._clients.inherited:
             ext = NotifyConsumerIdsChangedRequest(consumer_group=group).to_ext()
             await self._others.ask_all(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, ext)

@@ -27,7 +27,6 @@ class StoreHost:
         host: the IP or name.
         packed: see `pack_host`; its length never changes.
         is_name: the host is a name, whose address may change.
-        on_change: called when `host` has changed.
     """
 
     def __init__(self, host: str, port: int, find: Callable[[], str] | None = None) -> None:
@@ -42,7 +41,6 @@ class StoreHost:
         self._find = find
         self._finding: Future[str] | None = None
         self._deadline_ms = 0
-        self.on_change: Callable[[], None] = lambda: None
         self._family = socket.AF_INET
         self.is_name = not is_ip(host)
         self.packed = pack_host(join_address("127.0.0.1" if self.is_name else host, port))
@@ -98,7 +96,6 @@ class StoreHost:
             return
         log.warning("the address of this machine was %s and is %s (brokerIP1)", self.host, host)
         self.host, self.packed = host, packed
-        self.on_change()
 
     def _take(self, found: list[tuple[Any, ...]]) -> None:
         hosts = [str(address[0]) for family, *_, address in found if family == self._family]

@@ -12,7 +12,7 @@ import itertools
 import logging
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
-from typing import Final
+from typing import Final, assert_never
 
 from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
@@ -26,6 +26,16 @@ from ledgermq.broker.log.reserved_room import Append
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable, ConsumerGroup
+from ledgermq.broker.state.group_events import (
+    GroupDeleted,
+    GroupEvent,
+    LeadershipChanged,
+    MemberJoined,
+    MemberLeft,
+    OffsetsReset,
+    TopicChanged,
+    TopicDeleted,
+)
 from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.message import (
@@ -103,11 +113,21 @@ class InheritedRetries(LeaderTask):
             for topic, _ in arrivals:
                 self.check(self._watched.pop(topic, ()))
 
-    def topic_changed(self, name: str) -> None:
-        """Notice a new retry topic, and forget a deleted one."""
-        if topics.is_retry(name):
-            self._watched.pop(name, None)
-            self.check(retry_owners(name, self._metadata.groups, self._metadata.topics))
+    def apply(self, event: GroupEvent) -> None:
+        """Check the groups whose members or retry topics may have changed."""
+        match event:
+            case MemberJoined(group) | MemberLeft(group):
+                self.check([group])
+            case TopicChanged(name) | TopicDeleted(name):
+                if topics.is_retry(name):
+                    self._watched.pop(name, None)
+                    self.check(retry_owners(name, self._metadata.groups, self._metadata.topics))
+            case LeadershipChanged(ready):
+                self.lead(ready)
+            case OffsetsReset() | GroupDeleted():
+                pass  # the next check reads the group and its offsets
+            case _:
+                assert_never(event)
 
     @override
     async def _run(self) -> None:

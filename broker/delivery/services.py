@@ -29,6 +29,7 @@ from .internal_queues import InternalQueues
 from .java_pops import JavaPops
 from .java_timer import find_java_timer, read_java_timer
 from .leader_service import LeaderService
+from .pop_consumers import PopConsumers
 from .popped import PoppedMessages
 from .removals import Removals
 from .transactions import SendCheck, TransactionService
@@ -59,6 +60,7 @@ class DeliveryServices(BrokerService):
         config: BrokerConfig,
         engine: Engine,
         send_check: SendCheck,
+        consumers: PopConsumers,
         steady_ms: Callable[[], int] = lease_ms,
     ) -> None:
         """Create the services.
@@ -66,6 +68,7 @@ class DeliveryServices(BrokerService):
         Args:
             engine: the log.
             send_check: sends a transaction check to a producer.
+            consumers: wait for popped messages.
             steady_ms: a monotonic clock.
         """
         node, reader = engine.node, engine.reader
@@ -97,6 +100,7 @@ class DeliveryServices(BrokerService):
             node,
             pop_queues,
             reader,
+            consumers,
             steps=steps,
             max_per_queue=lambda: config.pop_inflight_message_threshold,
         )

@@ -141,7 +141,7 @@ class GroupEngine(Engine):
             self.metadata,
             self.stats,
             on_ready=self._on_ready,
-            before_expiry=events.before_expiry,
+            events=events,
         )
         self.log = LogServer(
             _server_config(config, bootstrap=bootstrap, force=force), self._log_callbacks(), host
@@ -262,6 +262,7 @@ class GroupEngine(Engine):
             on_stop=self._stop,
             members_in=members_in,
             on_moved=self.node.on_moved,
+            before_flush=self.node.pending.complete_write,
             make_binding=self.node.make_binding,
             replaced=lambda: self.metadata.replaced,
         )
@@ -270,6 +271,11 @@ class GroupEngine(Engine):
     def waiting_for(self) -> str:
         """The nodes without which a new group has no leader, with their addresses; else ""."""
         return self.log.members.waiting_for if self.node.service.now is Service.STARTING else ""
+
+    @override
+    def terms(self) -> tuple[int, int]:
+        core = self.log.core
+        return core.log.term_at(max(core.term_first_index - 1, core.log.base_index)), core.term
 
     @override
     def broker_id(self) -> int | None:

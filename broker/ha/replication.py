@@ -40,7 +40,6 @@ class Replication(BrokerService):
         self._config = config
         self._engine = engine
         self._registrar = registrar
-        registrar.on_master = self.found_master
         self._on_failure = on_failure
         self._security = peer_security(config)
         self._sign = sign

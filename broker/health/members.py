@@ -6,7 +6,8 @@ from typing import Final
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.broker.state.clients import ClientTable, Member
+from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.members import Member
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.client_versions import RUNNING_INFO_VERSION
 from ledgermq.remoting.codes import RequestCode, ResponseCode

@@ -34,17 +34,17 @@ _VALID_MS: Final = 3000
 _PAUSE_S: Final = 0.2
 _LOG_AGAIN_MS: Final = 60_000
 
+AdoptRoute = Callable[[str, TopicLayout, dict[str, int]], Awaitable[None]]
+
 
 class RouteCheck:
     """Checks the routes of topics in the background, when senders ask for it.
 
-    Attributes:
-        adopt: gives a lite topic the write queues of its route, or raises `PeerError`.
+    `adopt` gives a lite topic the write queues of its route, or raises `PeerError`.
     """
 
-    adopt: Callable[[str, TopicLayout, dict[str, int]], Awaitable[None]]
-
-    def __init__(self, stored: LayoutStore, others: OtherGroups) -> None:
+    def __init__(self, stored: LayoutStore, others: OtherGroups, adopt: AdoptRoute) -> None:
+        self._adopt_route = adopt
         self._stored = stored
         self._others = others
         # Topic -> the mark of its complete route, and when that was requested.
@@ -88,7 +88,7 @@ class RouteCheck:
 
     async def _adopt(self, topic: str, layout: TopicLayout, queues: dict[str, int]) -> None:
         try:
-            await self.adopt(topic, layout, queues)
+            await self._adopt_route(topic, layout, queues)
         except PeerError as e:
             self._problems = {t: p for t, p in self._problems.items() if self.problem(t)}
             self._problems[topic] = e.remark, mono_ms()

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice
+from typing import NamedTuple, assert_never
 from weakref import WeakValueDictionary
 
 from ledgermq.base.clock import mono_ms
@@ -12,6 +13,16 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
 from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.group_events import (
+    GroupDeleted,
+    GroupEvent,
+    LeadershipChanged,
+    MemberJoined,
+    MemberLeft,
+    OffsetsReset,
+    TopicChanged,
+    TopicDeleted,
+)
 from ledgermq.broker.state.offset_keys import FlatOffsets, nested
 from ledgermq.broker.state.order_locks import RELOCK_MS, OrderLocks
 from ledgermq.broker.state.parts.base import SLICE
@@ -22,11 +33,18 @@ from ledgermq.remoting.connection import Connection
 from .discovery import Discovery
 from .other_groups import OtherGroups
 from .progress import Progress
-from .route_check import RouteCheck
+from .route_check import AdoptRoute, RouteCheck
 from .store import LayoutStore
 from .topic_keeper import TopicKeeper
 
 _MAX_FORWARDED_LOCKS = 10_000
+
+
+class LiteSwitches(NamedTuple):
+    """Change the queues of lite topics; see `RouteCheck` and `TopicKeeper`."""
+
+    adopt_route: AdoptRoute
+    end_abandoned: Callable[[str, TopicLayout], Awaitable[None]]
 
 
 class Layouts:
@@ -37,10 +55,7 @@ class Layouts:
         others: all broker groups.
         routes: checks the routes that differ from a layout.
         switching: the topic of each request that may be changing lite queues now.
-        end_abandoned: see `TopicKeeper`.
     """
-
-    end_abandoned: Callable[[str, TopicLayout], Awaitable[None]]
 
     def __init__(
         self,
@@ -49,10 +64,12 @@ class Layouts:
         clients: ClientTable[Connection],
         locks: OrderLocks,
         others: OtherGroups,
+        switches: LiteSwitches,
     ) -> None:
         self.stored = LayoutStore(node, config.broker_name)
         self.others = others
-        self.routes = RouteCheck(self.stored, others)
+        self.routes = RouteCheck(self.stored, others, switches.adopt_route)
+        self._end_abandoned = switches.end_abandoned
         self.switching: list[str] = []
         self._node = node
         self._config = config
@@ -69,6 +86,23 @@ class Layouts:
         self._leads_ms: int | None = None
         # The topics that this leader has not looked at yet.
         self._unchecked: Iterator[str] = iter(())
+
+    def apply(self, event: GroupEvent) -> None:
+        """Follow the topics. A keeper reads the consumer groups and members in each round."""
+        match event:
+            case TopicChanged(topic):
+                self.topic_changed(topic)
+            case TopicDeleted(topic):
+                self.topic_changed(topic)
+                self.stored.deleted(topic)
+            case LeadershipChanged(ready):
+                self.lead(ready)
+            case OffsetsReset() | GroupDeleted():
+                pass  # `rewind` has preceded these
+            case MemberJoined() | MemberLeft():
+                pass
+            case _:
+                assert_never(event)
 
     def lead(self, ready: bool) -> None:
         """Start when this node accepts messages, and stop when it no longer does."""
@@ -107,7 +141,7 @@ class Layouts:
                 knows_all_locks=self.knows_all_locks,
                 is_unordered=partial(self._is_unordered, topic),
                 on_unordered=partial(self._record_unordered, topic),
-                end_abandoned=lambda layout: self.end_abandoned(topic, layout),
+                end_abandoned=partial(self._end_abandoned, topic),
             )
             self._keepers[topic] = keeper, asyncio.get_running_loop().create_task(keeper.run())
 

@@ -4,6 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from ledgermq.base.errors import PeerError
 from ledgermq.base.latency import Histogram
 from ledgermq.base.replaced_stores import Record, Side, StoreAt
 from ledgermq.broker.interfaces import Arrivals
@@ -15,6 +16,7 @@ from ledgermq.broker.state.stats import BrokerStats
 
 from .disk_gauge import DiskGauge
 from .node import BrokerNode
+from .pending_appends import BeforeWrite, ignore
 from .reader import MessageReader
 
 BeforeRemoval = Callable[[int], Awaitable[bool]]
@@ -51,6 +53,7 @@ class EngineEvents:
         needed_offsets: returns the first offset that must not expire, for those queues of some
             topics that have one. It may raise a `PeerError`; then nothing expires for now.
         before_expiry: is awaited before a topic's queues get these first offsets, by queue id.
+        before_write, on_drop: see `PendingAppends`.
     """
 
     on_ready: Callable[[bool], None]
@@ -60,6 +63,8 @@ class EngineEvents:
     before_removal: BeforeRemoval = keep_nothing
     needed_offsets: NeededOffsets = need_nothing
     before_expiry: BeforeExpiry = report_nothing
+    before_write: BeforeWrite = lambda _staged: None
+    on_drop: Callable[[PeerError], None] = ignore
 
 
 class Engine(ABC):
@@ -114,6 +119,10 @@ class Engine(ABC):
     def term(self) -> int:
         """The newest Raft term in which this node knows of a leader; 0 without a group."""
         return 0
+
+    def terms(self) -> tuple[int, int]:
+        """Return the terms of the previous leader and of this one; 0 without a group."""
+        return 0, 0
 
     @property
     def store(self) -> StoreAt | None:

@@ -13,16 +13,15 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, FastPath, Handler, HandlerResult
 from ledgermq.remoting.registry import ProcessorRegistry
 
-from .admin.lite_queues import adopt_route, end_abandoned
 from .consumers.offset_batcher import store_offsets
 from .consumers.order_lock import remembering_locks
 from .context import RequestContext
 from .pop.acknowledgements import acknowledge_frames
-from .pop.batcher import join_write, pop_frames
+from .pop.batcher import pop_frames
 from .pull.batcher import serve_pulls
 from .send.batch_rules import BatchRules
 from .send.batcher import SendBatcher
-from .serving import HANDLERS, FeaturesOf
+from .serving import HANDLERS, FeaturesOf, bind
 
 for _module in pkgutil.walk_packages(requests.__path__, f"{requests.__name__}."):
     import_module(_module.name)
@@ -34,11 +33,11 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     registry = ProcessorRegistry()
     here = Where.ANY_NODE | Where.SLAVE if config.is_slave else Where.ANY_NODE
     for code, (handle, features_of) in HANDLERS.items():
-        handler: Handler = partial(handle, broker)
+        handler = bind(handle, broker)
         if not code.row.where & here:
             handler = gate.wrap(code, handler)
         if code is Code.LOCK_BATCH_MQ:
-            handler = remembering_locks(broker, handler)
+            handler = remembering_locks(broker.groups, handler)
         registry.add(code, _requiring(features_of, broker, handler) if features_of else handler)
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
     batched_sends = _batched_sends(broker, gate)
@@ -48,12 +47,10 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.POP_MESSAGE, partial(pop_frames, broker, gate))
-    broker.popped.before_append = partial(join_write, broker)
-    broker.layouts.routes.adopt = partial(adopt_route, broker)
-    broker.layouts.end_abandoned = partial(end_abandoned, broker)
-    broker.node.pending.watched = broker.waiting_pops.names
     registry.add_batched(Code.ACK_MESSAGE, partial(acknowledge_frames, broker, gate))
-    registry.add_batched(Code.UPDATE_CONSUMER_OFFSET, partial(store_offsets, broker, gate))
+    registry.add_batched(
+        Code.UPDATE_CONSUMER_OFFSET, partial(store_offsets, broker.groups, access, gate)
+    )
     return access.guarded(registry)
 
 

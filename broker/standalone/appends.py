@@ -16,6 +16,7 @@ from ledgermq.base.latency import CommitTimer
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
+from ledgermq.broker.log.engine import EngineEvents
 from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, PendingAppends, RecordLog
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.dledger.errors import DiskFullError
@@ -52,6 +53,7 @@ class StandaloneAppends(Appender, RecordLog):
         *,
         dispatcher: StandaloneDispatcher,
         on_failure: Callable[[Exception], None],
+        events: EngineEvents,
         host: Host,
     ) -> None:
         """Append to `commit_log`; its records are synced and visible.
@@ -62,6 +64,7 @@ class StandaloneAppends(Appender, RecordLog):
             queue_end: see `PendingAppends`.
             dispatcher: makes records visible.
             on_failure: the node must stop.
+            events: has the callbacks for writes.
             host: clock and threads.
         """
         self._log = commit_log
@@ -70,10 +73,10 @@ class StandaloneAppends(Appender, RecordLog):
         self._mono_ms = host.mono_ms
         self._is_sync = config.sync_flush
         self._config = config
-        self.pending = PendingAppends(records, queue_end)
-        self.before_flush = lambda: None
+        self.pending = PendingAppends(records, queue_end, events.before_write, events.on_drop)
         self.pending.attach(self)
-        self._stage_tail: Callable[[], None] = lambda: None
+        # Of the last `reserve_tail`.
+        self._stage_tail: Callable[[], None] | None = None
         self.staged_end = self.visible_end = commit_log.end_pos
         self.commit_timer = CommitTimer(host.mono_s)
         policy = FlushPolicy(
@@ -105,7 +108,8 @@ class StandaloneAppends(Appender, RecordLog):
 
     @override
     def reserve(self, record_bytes: int) -> int:
-        self._stage_tail()
+        if self._stage_tail:
+            self._stage_tail()
         return self._log.reserve(record_bytes)
 
     @override
@@ -121,7 +125,7 @@ class StandaloneAppends(Appender, RecordLog):
             asyncio.get_running_loop().call_soon(self._flush_planned)
 
     def _flush_planned(self) -> None:
-        self.before_flush()
+        self.pending.complete_write()
         self.flush_now()
 
     @override
@@ -140,7 +144,8 @@ class StandaloneAppends(Appender, RecordLog):
 
     @override
     def reserve_batch(self, sizes: Sequence[int]) -> list[int]:
-        self._stage_tail()
+        if self._stage_tail:
+            self._stage_tail()
         return self._log.reserve_batch(sizes)
 
     @override
@@ -189,7 +194,8 @@ class StandaloneAppends(Appender, RecordLog):
         self._scheduled = False
         if self._closed:
             return
-        self._stage_tail()
+        if self._stage_tail:
+            self._stage_tail()
         start = self._log.end_pos
         try:
             end = self._log.write_staged()

@@ -191,6 +191,7 @@ class StandaloneEngine(Engine, TopicFiles):
             lambda *key: queues.get(*key).max_offset,
             dispatcher=self.dispatcher,
             on_failure=self._stop,
+            events=self._events,
             host=host,
         )
         self.commit_latency = self._appends.commit_timer.latency

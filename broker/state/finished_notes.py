@@ -4,9 +4,20 @@ The notes are only in the leader's memory. Without one, the next holder repeats 
 """
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, assert_never
 
 from ledgermq.remoting.bodies.consumer import Finished
+
+from .group_events import (
+    GroupDeleted,
+    GroupEvent,
+    LeadershipChanged,
+    MemberJoined,
+    MemberLeft,
+    OffsetsReset,
+    TopicChanged,
+    TopicDeleted,
+)
 
 # The oldest notes are dropped above this number of messages; each note adds `_OVERHEAD`.
 MAX_MESSAGES: Final = 250_000
@@ -60,14 +71,24 @@ class FinishedNotes:
         """Drop a note that a reader lacks. After its repeats, the later ones must follow."""
         self.committed(key, -1)
 
-    def reset(self, keys: Iterable[_Key]) -> None:
-        """Drop the notes of queues whose offsets an operator sets."""
+    def apply(self, event: GroupEvent) -> None:
+        """A note outlasts its member, but no reset of its offset."""
+        match event:
+            case OffsetsReset(offsets):
+                self._reset(offsets)
+            case GroupDeleted(group):
+                self._reset([key for key in self._notes if key[0] == group])
+            case LeadershipChanged():
+                # Another leader may reset the offsets.
+                self._notes, self._readers, self._size = {}, {}, 0
+            case MemberJoined() | MemberLeft() | TopicChanged() | TopicDeleted():
+                pass
+            case _:
+                assert_never(event)
+
+    def _reset(self, keys: Iterable[_Key]) -> None:
         for key in keys:
             self.put(key, _RESET)
-
-    def drop_group(self, group: str) -> None:
-        """Drop the notes of a deleted consumer group."""
-        self.reset([key for key in self._notes if key[0] == group])
 
     def _drop(self, key: _Key) -> None:
         self._readers.pop(key, None)

@@ -33,7 +33,8 @@ def holder_of(client_id: str) -> int:
 class LockRows:
     """The stored holder of each queue; 0 is none. Changes join the next write of offsets.
 
-    `terms` returns the terms of the previous leader and of this one.
+    `terms` returns the terms of the previous leader and of this one. A master needs none: other
+    programs drop the locks when they save the offsets.
     """
 
     def __init__(

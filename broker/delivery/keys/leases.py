@@ -18,6 +18,7 @@ from sortedcontainers import SortedKeyList
 from ledgermq.base import budget
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, rows_note
 from ledgermq.broker.delivery.ordered_leases import OrderedLease, Renewal
+from ledgermq.broker.delivery.pop_consumers import PopConsumers
 from ledgermq.broker.delivery.pop_notes import NotePlace, PopNotes
 from ledgermq.broker.delivery.pop_offsets import PopOffsets
 from ledgermq.broker.interfaces import OnWritten, OutgoingRecord
@@ -69,19 +70,20 @@ class KeyLeases:
         hashes: finds the messages of the rows.
         size, parked_size: the numbers of all rows that are not parked, and of the others.
         full: the queues whose cursor waits at the limit of rows.
-        on_ready: called when pops of a queue may find more: with keys that have become ready, or
-            without any if the cursor may move again.
-        is_wanted: returns whether a consumer of a group would get a key.
     """
 
     def __init__(
-        self, notes: PopNotes, journal: Journal, offsets: PopOffsets, now_ms: Callable[[], int]
+        self,
+        notes: PopNotes,
+        journal: Journal,
+        offsets: PopOffsets,
+        now_ms: Callable[[], int],
+        consumers: PopConsumers,
     ) -> None:
         self.hashes = KeyHashes()
         self.size = self.parked_size = 0
         self.full: set[GroupQueue] = set()
-        self.on_ready: Callable[[GroupQueue, Sequence[str]], None] = lambda _queue, _keys: None
-        self.is_wanted: Callable[[str, str], bool] = lambda _group, _key: True
+        self._consumers = consumers
         self._notes = notes
         self._journal = journal
         self._offsets = offsets
@@ -127,14 +129,14 @@ class KeyLeases:
         """Yield those of the oldest rows, then of the leased ones, that a consumer would get."""
         if (table := self.table(queue)) is not None:
             for key in chain(islice(table.oldest(), _SLICE), islice(table.leased(), _SLICE)):
-                if self.is_wanted(queue.group, key):
+                if self._consumers.is_wanted(queue.group, key):
                     yield key, table.rows[key]
 
     def troubled(self, queue: GroupQueue) -> Iterator[tuple[str, Row]]:
         """Like `oldest`, for the rows whose first message has failed or has lost a lease."""
         if (table := self.table(queue)) is not None:
             for _, key in islice(table.troubled, _SLICE):
-                if self.is_wanted(queue.group, key):
+                if self._consumers.is_wanted(queue.group, key):
                     yield key, table.rows[key]
 
     def room(self, queue: GroupQueue) -> int:
@@ -147,7 +149,7 @@ class KeyLeases:
         return share >= CROWDED or (queue in self._kept and self._kept[queue].parked_size > 0)
 
     def is_paused(self, queue: GroupQueue) -> bool:
-        """Whether pops must skip a queue for now; `on_ready` follows."""
+        """Whether pops must skip a queue for now; `keys_ready` follows."""
         for concerns, skipped in self._dropping.items():
             if concerns(queue):
                 skipped[queue] = None
@@ -207,7 +209,7 @@ class KeyLeases:
         """Report the keys that have become ready, unless a pop has taken them since."""
         freed, table.freed = table.freed, []
         if freed and (keys := [key for key in freed if key in table.ready]):
-            self.on_ready(queue, keys)
+            self._consumers.keys_ready(queue, keys)
 
     def acknowledge(self, acks: Collection[Ack]) -> list[Ack]:
         """Apply the acks of leased keys, and return the others."""
@@ -273,7 +275,7 @@ class KeyLeases:
         finally:
             del self._dropping[concerns]
             for queue in skipped:
-                self.on_ready(queue, ())
+                self._consumers.keys_ready(queue, ())
 
     def clock_set(self, step_ms: int) -> None:
         """Apply a clock step, so that the remaining times of all leases stay the same."""
@@ -286,7 +288,7 @@ class KeyLeases:
         """Report the full queues that have room again."""
         for queue in sorted(queue for queue in self.full if self.room(queue) > 0):
             self.full.discard(queue)
-            self.on_ready(queue, ())
+            self._consumers.keys_ready(queue, ())
 
     async def write_again(self, pos: int) -> None:
         """Rewrite the tables that need a note before a log position."""

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from ledgermq.base.errors import PeerError
+from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.hidden_rows import SHOWN
 from ledgermq.remoting.bodies.layout import LayoutChange, TopicLayout
@@ -28,18 +29,20 @@ async def has_had_messages(broker: RequestContext, name: str, topic: TopicConfig
     """Whether a broker group has ever stored a message of the topic."""
     if name == broker.config.broker_name:
         return any(_ends(broker, topic))
-    answer = await _stats_at(broker, name, topic.topic_name)
+    answer = await _stats_at(broker.layouts, name, topic.topic_name)
     return any(one.max_offset for one in TopicStatsTable.decode(answer.body).offset_table.values())
 
 
-async def has_one_layout(broker: RequestContext, topic: str) -> bool:
+async def has_one_layout(layouts: Layouts, topic: str) -> bool:
     """Whether all groups are known to have no message from after the topic's only change."""
-    own, question = broker.layouts.stored.get(topic), LayoutChange(topic=topic).encode()
+    own, question = layouts.stored.get(topic), LayoutChange(topic=topic).encode()
     with suppress(PeerError):
         for name in own.queues if own else ():
             command = request(RequestCode.CHANGE_LAYOUT, body=question)
-            layout = TopicLayout.decode((await broker.layouts.others.ask(name, command)).body)
-            table = TopicStatsTable.decode((await _stats_at(broker, name, topic)).body).offset_table
+            layout = TopicLayout.decode((await layouts.others.ask(name, command)).body)
+            table = TopicStatsTable.decode(
+                (await _stats_at(layouts, name, topic)).body
+            ).offset_table
             last_ms = max((one.last_update_timestamp for one in table.values()), default=0)
             if layout.number > 1 or last_ms >= (layout.moved_ms or 1):
                 return False
@@ -47,14 +50,14 @@ async def has_one_layout(broker: RequestContext, topic: str) -> bool:
     return False
 
 
-async def _stats_at(broker: RequestContext, other: str, topic: str) -> RemotingCommand:
+async def _stats_at(layouts: Layouts, other: str, topic: str) -> RemotingCommand:
     command = request(RequestCode.GET_TOPIC_STATS_INFO, TopicRequest(topic=topic).to_ext())
-    return await broker.layouts.others.ask(other, command)
+    return await layouts.others.ask(other, command)
 
 
 async def _unfinished_at(broker: RequestContext, other: str, topic: str) -> str:
     """Return `unfinished_for` of another group; at a leader of 0.4.0, every message counts."""
-    answer = await _stats_at(broker, other, topic)
+    answer = await _stats_at(broker.layouts, other, topic)
     if (group := answer.field(UNFINISHED_FOR)) is not None:
         return group
     queues = TopicStatsTable.decode(answer.body).offset_table.values()

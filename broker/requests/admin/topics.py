@@ -6,8 +6,6 @@ from typing import NamedTuple
 
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.delivery.invisible import GroupQueue
-from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.pop.key_settings import check_topic
@@ -135,7 +133,7 @@ def _checked(broker: RequestContext, topic: TopicConfig, changes: str) -> _Setti
     group = topic.attributes.get(KEEP_UNREAD_FOR)
     if group and (problem := rules.pop_problem(group, topic.topic_name, broker.metadata.topics)):
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"{KEEP_UNREAD_FOR}: {problem}")
-    check_topic(broker, topic)
+    check_topic(broker.groups, topic)
     is_timed = attributes.sets_reserve_time(changes) and topic.reserve_hours > 0
     if is_timed:
         _check_reserve_time(broker, topic)
@@ -197,27 +195,10 @@ def _check_removed_levels(reader: MessageReader, known: TopicConfig, read_queues
 async def delete_topic(
     broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """Delete a topic and its retry topics of pops; an unknown one is no error.
-
-    A retry topic that another group shares stays, and the deleted topic's group skips its messages.
-    """
+    """Delete a topic and its retry topics of pops; an unknown one is no error."""
     topic = TopicRequest.of(command).topic
     _refuse_system_topic(broker, topic)
-    known, groups = broker.metadata.topics, broker.metadata.groups
-    names, shared = [topic] if topic in known else [], list[GroupQueue]()
-    for group in groups:
-        retry = rules.pop_retry_topic(group, topic)
-        if retry == topic or retry not in known:
-            continue
-        if is_needed_by_others(retry, group, groups, known):
-            shared += retry_queues(known, group, topic)
-        else:
-            names.append(retry)
-    async with broker.popped.overruled(lambda queue: queue.topic in names or queue in shared):
-        for name in names:
-            await broker.node.delete_topic(name, list(broker.clients.holders(name)))
-        for queue in shared:
-            await broker.popped.discard(queue)
+    await broker.groups.delete_topic(topic)
     return response(ResponseCode.SUCCESS)
 
 

@@ -5,7 +5,7 @@ It leaves out the operator's signature, with which a consumer could send a reque
 """
 
 from ledgermq.base.errors import ConnectionLostError, PeerError, RequestTimeoutError
-from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.coordinator import Coordinator
 from ledgermq.broker.requests.serving import serves
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.client_versions import RUNNING_INFO_VERSION
@@ -25,12 +25,12 @@ _QUOTED_QUEUES = b'"mqTable":{"{'
 
 @serves(RequestCode.GET_CONSUMER_RUNNING_INFO)
 async def running_info(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """A consumer's queues, buffered messages and rates."""
     header = ConsumerRunningInfoRequest.of(command)
     forwarded = request(command.code, header.to_ext())
-    answer = await _ask(broker, header.consumer_group, header.client_id, forwarded)
+    answer = await _ask(groups, header.consumer_group, header.client_id, forwarded)
     # Older Python consumers write their queues as strings, which the operator's tool may not read.
     if _QUOTED_QUEUES in answer.body and not command.reads_quoted_queue_keys:
         answer.body = ConsumerRunningInfo.decode(answer.body).encode(standard=False)
@@ -39,26 +39,26 @@ async def running_info(
 
 @serves(RequestCode.CONSUME_MESSAGE_DIRECTLY)
 async def consume_directly(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """A consumer processes one message now; its offsets do not change."""
     header = ConsumeMessageDirectlyRequest.of(command)
-    record = await broker.reader.find_record(parse_offset_msg_id(header.msg_id or "").offset)
+    record = await groups.reader.find_record(parse_offset_msg_id(header.msg_id or "").offset)
     if record is None:
         raise PeerError(
             ResponseCode.SYSTEM_ERROR,
             f"message {header.msg_id} is not on this broker, or no longer",
         )
-    header.broker_name = broker.config.broker_name
+    header.broker_name = groups.config.broker_name
     forwarded = request(command.code, header.to_ext(), record)
-    return await _ask(broker, header.consumer_group, header.client_id or "", forwarded)
+    return await _ask(groups, header.consumer_group, header.client_id or "", forwarded)
 
 
 async def _ask(
-    broker: RequestContext, group: str, client_id: str, forwarded: RemotingCommand
+    groups: Coordinator, group: str, client_id: str, forwarded: RemotingCommand
 ) -> RemotingCommand:
-    consumer = broker.clients.find_consumer(group, client_id)
-    known = broker.clients.consumer_group(group)
+    consumer = groups.clients.find_consumer(group, client_id)
+    known = groups.clients.consumer_group(group)
     if consumer is None or known is None:
         raise PeerError(
             ResponseCode.SYSTEM_ERROR, f"The Consumer <{group}> <{client_id}> not online"

@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.registration import Registrar
+from ledgermq.broker.requests.coordinator import Coordinator
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
@@ -37,36 +38,36 @@ Strategy = Callable[[Sequence[MessageQueue], Sequence[str], int], list[MessageQu
 
 @serves(RequestCode.SET_MESSAGE_REQUEST_MODE)
 async def set_mode(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Let the consumers of a group pull a topic, or pop from it."""
     body = RequestMode.decode(command.body)
     if topics.is_retry(body.topic):
         raise PeerError(ResponseCode.NO_PERMISSION, "a retry topic is always pulled")
-    if body.topic not in broker.metadata.topics:
+    if body.topic not in groups.metadata.topics:
         raise PeerError(ResponseCode.TOPIC_NOT_EXIST, f"topic {body.topic} does not exist")
     if body.mode not in (PULL_MODE, POP_MODE):
         raise PeerError(
             ResponseCode.INVALID_PARAMETER, f"mode={body.mode!r} is neither PULL nor POP"
         )
-    await find_or_create(broker.node, broker.config, body.consumer_group)
+    await find_or_create(groups.node, groups.config, body.consumer_group)
     shared = min(max(body.pop_share_queue_num, 0), _MAX_SHARED)
     value = shared + 1 if body.mode == POP_MODE else _PULL
     key = (body.consumer_group, body.topic, REQUEST_MODE_ID)
-    await broker.node.put_offsets({key: value})
+    await groups.node.put_offsets({key: value})
     return response(ResponseCode.SUCCESS)
 
 
 @serves(RequestCode.QUERY_ASSIGNMENT)
 async def query(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
+    groups: Coordinator, registrar: Registrar, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The queues of one consumer."""
     body = AssignmentRequest.decode(command.body)
     topics.refuse_internal(body.topic)
-    stored = broker.node.query_offset(body.consumer_group, body.topic, REQUEST_MODE_ID)
+    stored = groups.node.query_offset(body.consumer_group, body.topic, REQUEST_MODE_ID)
     queues = _assigned(
-        broker, body, sorted(await broker.registrar.read_queues(body.topic), key=_order), stored
+        groups, body, sorted(await registrar.read_queues(body.topic), key=_order), stored
     )
     assignments = None
     if queues is not None:
@@ -77,15 +78,15 @@ async def query(
 
 
 def _assigned(
-    broker: RequestContext,
+    groups: Coordinator,
     body: AssignmentRequest,
     queues: Sequence[MessageQueue],
     stored: int | None,
 ) -> Sequence[MessageQueue] | None:
     """The queues of the consumer; None: it keeps those that it has."""
-    members = broker.clients.consumer_ids(body.consumer_group)
+    members = groups.clients.consumer_ids(body.consumer_group)
     if not stored:  # members that pop get no share of pulled queues
-        members = sorted({m.client_id for m in broker.clients.pulling_members(body.consumer_group)})
+        members = sorted({m.client_id for m in groups.clients.pulling_members(body.consumer_group)})
     if not queues:
         return None
     if body.message_model == "BROADCASTING":
@@ -93,7 +94,7 @@ def _assigned(
     if body.client_id not in members:
         return None
     rank, shared = members.index(body.client_id), (stored or 1) - 1
-    topic = broker.metadata.topics.get(body.topic)
+    topic = groups.metadata.topics.get(body.topic)
     # Only a pop of all queues goes by priority.
     if stored and ((topic and topic.has_priorities) or not 0 < shared < len(members) - 1):
         names = sorted({queue.broker_name for queue in queues})

@@ -1,7 +1,8 @@
 """Requests with which the nodes of a group keep consumers running."""
 
 from ledgermq.base import budget
-from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.coordinator import Coordinator
+from ledgermq.broker.requests.pull.long_polling import LongPolling
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.clients import HeartbeatChange
 from ledgermq.remoting.bodies.known_consumers import HeldPulls, KnownConsumers
@@ -13,28 +14,28 @@ from ledgermq.remoting.headers.client import NotifyConsumerIdsChangedRequest
 
 @serves(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED)
 def notify(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Tell the members of a consumer group that are connected to this node to rebalance."""
     group = NotifyConsumerIdsChangedRequest.of(command).consumer_group
-    if broker.clients.consumer_group(group):
-        broker.manager.notify(HeartbeatChange([group]))
+    if groups.clients.consumer_group(group):
+        groups.manager.notify(HeartbeatChange([group]))
     return response(ResponseCode.SUCCESS)
 
 
 @serves(RequestCode.GET_KNOWN_CONSUMERS)
 async def consumers(
-    broker: RequestContext, connection: Connection, _command: RemotingCommand
+    groups: Coordinator, connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
     """The consumers that this node knows."""
-    groups = await budget.gather(broker.clients.export(broker.manager.now_ms()))
-    return await connection.answer_parts(KnownConsumers(groups=groups).encode_parts())
+    known = await budget.gather(groups.clients.export(groups.manager.now_ms()))
+    return await connection.answer_parts(KnownConsumers(groups=known).encode_parts())
 
 
 @serves(RequestCode.GET_HELD_PULLS)
 async def held_pulls(
-    broker: RequestContext, connection: Connection, _command: RemotingCommand
+    polling: LongPolling, connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
     """The pulls that wait for messages at this node."""
-    pulls = await budget.gather(broker.polling.pulls())
+    pulls = await budget.gather(polling.pulls())
     return await connection.answer_parts(HeldPulls(pulls=pulls).encode_parts())

@@ -65,9 +65,9 @@ class _Move:
     def __init__(self, broker: RequestContext, queue: GroupQueue, name: str) -> None:
         self._broker, self._queue, self._name = broker, queue, name
         self._keys = broker.popped.keys
-        self._read = partial(broker.lite.parking.read, queue)
+        self._read = partial(broker.groups.lite.parking.read, queue)
         self._place = place_of(broker, queue)
-        self._expiration_ms = broker.lite.expiration_ms(queue)
+        self._expiration_ms = broker.groups.lite.expiration_ms(queue)
 
     async def run(self, wanted: NameStart | None, left_ms: int) -> None:
         """Scan the queue to its end, find the name's messages, and rewrite the row.
@@ -129,7 +129,7 @@ class _Move:
     def _table(self) -> KeyTable:
         """Return the table, for a change before the next wait."""
         broker, queue = self._broker, self._queue
-        is_same = self._place == place_of(broker, queue) and broker.lite.has_subscribers(
+        is_same = self._place == place_of(broker, queue) and broker.groups.lite.has_subscribers(
             queue.group
         )
         if not (is_same and broker.popped.is_ready) or self._keys.is_paused(queue):
@@ -163,7 +163,7 @@ class _Move:
             if (table := self._table()).cursor != cursor:
                 continue
             following = messages[-1][0] + 1 if messages else end
-            parks = self._broker.lite.parking.rule(queue)
+            parks = self._broker.groups.lite.parking.rule(queue)
             table.scan(messages, following, keys.room(queue), self._expiration_ms, parks)
             keys.store(queue, table)
             keys.announce(queue, table)

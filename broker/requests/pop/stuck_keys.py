@@ -49,7 +49,7 @@ async def stuck_keys(
 def _of_queue(broker: RequestContext, queue: GroupQueue) -> list[_Stuck]:
     """Return the keys whose first message has failed, or has been with one consumer for long."""
     keys, now_ms = broker.popped.keys, broker.popped.now_ms()
-    old_ms = now_ms - STALL * broker.consumer_watch.now().round_ms
+    old_ms = now_ms - STALL * broker.groups.watch.now().round_ms
     rows = dict(keys.troubled(queue))
     rows |= {key: row for key, row in keys.oldest(queue) if row.lease and row.lease.pop_ms < old_ms}
     found: list[_Stuck] = []
@@ -73,7 +73,7 @@ async def _describe(broker: RequestContext, stuck: _Stuck) -> StuckKeyInfo:
         queue_id=queue_id,
         offset=stuck.offset,
         message_id=message.message_id,
-        age_ms=broker.consumer_watch.now().age_ms(message.stored_ms),
+        age_ms=broker.groups.watch.now().age_ms(message.stored_ms),
         waiting=stuck.waiting,
         failures=stuck.history.failures,
         error=stuck.history.reason,

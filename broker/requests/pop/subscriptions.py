@@ -52,13 +52,13 @@ async def subscribe(
     claimed = _claimed(broker, body, group, own)
     start, names = body.start if body.action == "add" else None, _moved(broker, body, group, own)
     # The pause outlasts the change, or a client that loses a name would take it from its new start.
-    with broker.lite.paused(own.group, [*names, *claimed]):
+    with broker.groups.lite.paused(own.group, [*names, *claimed]):
         for name in names:
-            await enable(broker)
+            await enable(broker.groups)
             _checked(broker, body)
             await move_name(broker, group.group_name, name, start)
         for some in slices(claimed, _CLAIMS_AT_ONCE):
-            await put_claims(broker, [(own.group, name, own.client_id) for name in some])
+            await put_claims(broker.groups, [(own.group, name, own.client_id) for name in some])
         return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
 
 
@@ -87,13 +87,15 @@ def _claimed(
         return body.names
     new = (name for name in _names(body, group, own) if name not in own.names)
     # One record only: an add of another client could come between two.
-    free = list(islice((n for n in new if broker.lite.is_free(own.group, n)), _CLAIMS_AT_ONCE))
+    free = list(
+        islice((n for n in new if broker.groups.lite.is_free(own.group, n)), _CLAIMS_AT_ONCE)
+    )
     return free if _has_room_for_claims(broker, own, free) else ()
 
 
 def _checked(broker: RequestContext, body: SubscribeRequest) -> SubscriptionGroupConfig:
     group = check_reader(broker.config, broker.metadata, body.consumer_group, body.topic, 0)
-    check_binding(broker, group, body.topic)
+    check_binding(broker.groups, group, body.topic)
     # A restore must succeed even if the quota has been lowered, because pops wait for it.
     most = MAX_LITE_QUOTA if body.action in {"remove", "restore"} else group.lite_quota
     if len(body.names) > most:
@@ -123,7 +125,10 @@ def _subscriber(
     broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig
 ) -> Subscriber:
     """Return the client, if the request can be applied to it now."""
-    subscribers, name = broker.lite.subscribers, (body.consumer_group, bounded(body.client_id))
+    subscribers, name = (
+        broker.groups.lite.subscribers,
+        (body.consumer_group, bounded(body.client_id)),
+    )
     own = subscribers.all.get(name) or Subscriber(*name)
     if body.action != "restore" and own.version < max(body.version, 0):
         raise outdated_copy()
@@ -144,7 +149,7 @@ def _moved(
     if body.action == "add" and body.start is not None:
         return body.names
     if body.action == "add" and group.is_exclusive and group.is_set(RESET_AT_REPLACEMENT):
-        owners = broker.lite.subscribers.of
+        owners = broker.groups.lite.subscribers.of
         names = [n for n in body.names if n not in own.names and owners(own.group, [n])]
     elif body.action == "remove" and group.is_set(RESET_AT_REMOVAL):
         names = [name for name in body.names if name in own.names]
@@ -154,7 +159,7 @@ def _moved(
 def _apply(
     broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig
 ) -> Subscribed:
-    own, lite = _subscriber(broker, body, group), broker.lite
+    own, lite = _subscriber(broker, body, group), broker.groups.lite
     is_copy_current = body.action in {"add", "remove"} and own.version == body.version
     evicted: list[Subscriber] = []
     if body.action != "restore" or own.version < max(body.version, 0):

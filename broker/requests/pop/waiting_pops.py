@@ -58,10 +58,6 @@ class WaitingPops:
         """The pops that are held under these names."""
         return self._polling.held.get(f"{topic}@{group}", {}).get(queue_id, ())
 
-    def holds_any_queue(self, queue: GroupQueue) -> bool:
-        """Whether a pop of the group waits for all queues of this queue's topic."""
-        return self.count(queue.group, queue.topic, ANY_QUEUE) > 0
-
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Wake pops for new messages; None: wake all."""
         if arrivals is None:

@@ -4,7 +4,7 @@ import asyncio
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.coordinator import Coordinator
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.connection import Connection
@@ -18,17 +18,17 @@ _SAVES_MOVED_OFFSET_VERSION = 473
 
 
 def marked_holder(
-    broker: RequestContext, connection: Connection, group: str, topic: str, queue_id: int
+    groups: Coordinator, connection: Connection, group: str, topic: str, queue_id: int
 ) -> Holder | None:
     """Return the holder of a pull's offset, if it is marked in this queue.
 
     Raises:
         PeerError: the pull may be that of a marked member, which only a heartbeat would show.
     """
-    stale = broker.node.stale_offsets
+    stale = groups.node.stale_offsets
     if not (marked := stale.client_ids(group, topic)):
         return None
-    known = broker.clients.consumer_group(group)
+    known = groups.clients.consumer_group(group)
     member = known.members.get(connection) if known else None
     if member is None and mono_ms() - connection.opened_ms < _FIRST_HEARTBEAT_MS:
         members = (Holder(group, client_id) for client_id in marked if client_id)
@@ -39,7 +39,7 @@ def marked_holder(
                 " heartbeat yet; pull again after the next one",
             )
     holder = Holder(group)
-    if broker.clients.message_model(group) == "BROADCASTING":
+    if groups.clients.message_model(group) == "BROADCASTING":
         if member is None:
             return None
         holder = Holder(group, member.client_id)
@@ -47,35 +47,35 @@ def marked_holder(
 
 
 def may_be_marked(
-    broker: RequestContext, connection: Connection, group: str, topic: str, queue_id: int
+    groups: Coordinator, connection: Connection, group: str, topic: str, queue_id: int
 ) -> bool:
     """Whether `marked_holder` returns a holder or raises."""
     try:
-        return marked_holder(broker, connection, group, topic, queue_id) is not None
+        return marked_holder(groups, connection, group, topic, queue_id) is not None
     except PeerError:
         return True
 
 
-def return_code(broker: RequestContext, connection: Connection, holder: Holder) -> int:
+def return_code(groups: Coordinator, connection: Connection, holder: Holder) -> int:
     """Return the response code that sends a holder to the beginning of a queue.
 
     After PULL_OFFSET_MOVED, Java 4 drops the queue, and a member that broadcasts reads the stale
     offset from its file again, for ever. The other code moves only its next pull.
     """
-    known = broker.clients.consumer_group(holder.group)
+    known = groups.clients.consumer_group(holder.group)
     member = known.members.get(connection) if known and holder.client_id else None
     if member and (member.language != "JAVA" or member.version < _SAVES_MOVED_OFFSET_VERSION):
         return ResponseCode.PULL_RETRY_IMMEDIATELY
     return ResponseCode.PULL_OFFSET_MOVED
 
 
-async def await_begin(broker: RequestContext, holder: Holder, topic: str, queue_id: int) -> None:
+async def await_begin(groups: Coordinator, holder: Holder, topic: str, queue_id: int) -> None:
     """Wait until the log says that a holder has begun a queue: its next pull may go to any node."""
-    created = broker.metadata.creation_index(topic)
+    created = groups.metadata.creation_index(topic)
     for _ in range(_BEGIN_ATTEMPTS):
         await asyncio.sleep(_BEGIN_PAUSE_S)
-        is_marked = broker.node.stale_offsets.is_marked(holder, topic, queue_id)
-        if not is_marked or broker.metadata.creation_index(topic) != created:
+        is_marked = groups.node.stale_offsets.is_marked(holder, topic, queue_id)
+        if not is_marked or groups.metadata.creation_index(topic) != created:
             return
-        first = broker.reader.known_first_offset(topic, queue_id)
-        broker.begin_queue(holder, topic, queue_id, first)
+        first = groups.reader.known_first_offset(topic, queue_id)
+        groups.writer.begin_queue(holder, topic, queue_id, first)

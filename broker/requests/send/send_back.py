@@ -197,7 +197,7 @@ async def _append(broker: RequestContext, message: OutgoingRecord, delayed_for: 
     def on_stored(outcome: AppendResult | PeerError) -> None:
         if delayed_for and isinstance(outcome, AppendResult):
             place = message.queue_id, outcome.queue_offset
-            broker.backlogs.delayed.add(delayed_for, *place, message.reconsume_times)
+            broker.groups.backlogs.delayed.add(delayed_for, *place, message.reconsume_times)
         on_done(outcome)
 
     broker.node.append(broker.delivery.defer(message), on_stored, is_send=False)

@@ -127,7 +127,7 @@ async def test_an_evicted_subscriber_gets_nothing(tmp_path: Path, monkeypatch, e
                 await chat.group.start(name)
         elif event == "silence":
             monkeypatch.setattr(lite_groups, "KEPT_MS", -1)
-            await (await chat.group.leader()).requests.lite.sweep()
+            await (await chat.group.leader()).requests.groups.lite.sweep()
         await chat.send("a1 b1")
         await takes(old, "b1")
         assert old.subscribed() == {"b"}
@@ -144,7 +144,7 @@ async def test_claims_are_bounded_and_a_subscriber_keeps_its_own(tmp_path, monke
         await consumer.unsubscribe("c")
         with pytest.raises(BrokerRefused, match="too many subscriptions at this broker group"):
             await consumer.subscribe("d")
-        await leader.requests.lite.trim_claims()
+        await leader.requests.groups.lite.trim_claims()
         await consumer.subscribe("d")
         copy.restore(leader.metadata.dump())
         assert list(copy.claims.items()) == list(leader.metadata.claims.items())
@@ -221,7 +221,7 @@ async def test_neither_lost_names_nor_a_lower_quota_stop_a_subscriber(tmp_path: 
             await new.unsubscribe(name)
             await chat.send("z1")
             await takes(old, "z1")
-        lite = (await chat.group.leader()).requests.lite
+        lite = (await chat.group.leader()).requests.groups.lite
         assert max(len(own.listed) for own in lite.subscribers.all.values()) == 2
         await chat.ask(group_request("CG", "+lite.sub.client.quota=1"))
         lite.lead(ready=True)  # as a new leader
@@ -241,12 +241,12 @@ async def test_idle_names_expire_and_make_room(tmp_path: Path, monkeypatch) -> N
         await until(lambda: wall_ms() > since_ms + 1500)
         await chat.send("a2 c1")
         await takes(consumer, "")
-        await leader.requests.lite.sweep()
+        await leader.requests.groups.lite.sweep()
         await consumer.subscribe("a", start="earliest")
         await takes(consumer, "a2 c1")
         monkeypatch.setattr(lite_groups, "KEPT_MS", -1)
-        await leader.requests.lite.sweep()
-        assert not leader.requests.lite.subscribers.all
+        await leader.requests.groups.lite.sweep()
+        assert not leader.requests.groups.lite.subscribers.all
         await chat.send("c2")
         await takes(consumer, "c2")
 
@@ -263,7 +263,7 @@ async def test_a_message_behind_the_limit_keeps_its_name(tmp_path: Path, monkeyp
         await chat.send("a2 c2")
         monkeypatch.setattr(TopicConfig, "lite_expiration_ms", 4000)
         await until(lambda: wall_ms() > since_ms + 4000)
-        await leader.requests.lite.sweep()
+        await leader.requests.groups.lite.sweep()
         monkeypatch.setattr(TopicConfig, "lite_expiration_ms", 0)
         await consumer.subscribe("a")
         await consumer.subscribe("b")

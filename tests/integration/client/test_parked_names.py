@@ -117,7 +117,7 @@ async def test_a_group_that_begins_to_share_all_names_gets_the_parked_ones(tmp_p
         await leave_unread(chat, consumer)
         await chat.ask(group_request("CG", "+lite.sub.wildcard=true"))
         monkeypatch.setattr(leases, "MAX_ROWS", 4)
-        await (await chat.group.leader()).requests.lite.sweep()
+        await (await chat.group.leader()).requests.groups.lite.sweep()
         await takes(consumer, "a2 b1 b2 c1 d1")
 
 

@@ -487,7 +487,7 @@ async def test_a_request_to_rebalance_is_ignored_without_a_log_line(tmp_path, ca
         leader = await endpoint.group.leader()
         with endpoint.telemetry(CONSUMER):
             await until(lambda: leader.requests.clients.groups_of_topic("T"), what="the heartbeat")
-            leader.requests.manager.notify_of_layout("T")
+            leader.requests.groups.manager.notify_of_layout("T")
             assert (await endpoint.group.ask(leader, status)).code == 0
     assert "not supported" not in caplog.text
 

@@ -62,7 +62,7 @@ async def test_another_proxy_learns_the_names_from_the_leader_and_restores_them(
         assert await sync(endpoint, ADD, "a", "b") == OK
         assert await sync(other, REMOVE, "b") == OK
         assert await received(endpoint) == "a1"
-        (await endpoint.group.leader()).requests.lite.lead(ready=True)  # as a new leader
+        (await endpoint.group.leader()).requests.groups.lite.lead(ready=True)  # as a new leader
         await send(endpoint, "c1")
         assert await sync(endpoint, ADD, "c") == OK
         assert await received(other) == "c1"
@@ -90,7 +90,7 @@ async def test_an_evicted_client_regains_nothing_at_a_new_proxy_and_a_new_leader
     async with opened(tmp_path, "+lite.sub.model=Exclusive") as first, first.other_proxy() as other:
         await sync(first, ADD, "a", "b")
         await sync(first, ADD, "a", client="c2")
-        (await first.group.leader()).requests.lite.lead(ready=True)  # as a new leader
+        (await first.group.leader()).requests.groups.lite.lead(ready=True)  # as a new leader
         await send(first, "a1 b1")
         assert await sync(other, REPLACE, "a", "b") == OK
         assert await received(other) == "b1"
@@ -117,7 +117,7 @@ async def test_errors_have_the_codes_that_clients_know(tmp_path):
 
 
 async def names_at_leader(endpoint: Endpoint, client: str = "c1") -> set[str]:
-    return (await endpoint.group.leader()).requests.lite.subscribers.all["GT", client].names
+    return (await endpoint.group.leader()).requests.groups.lite.subscribers.all["GT", client].names
 
 
 async def test_the_letters_of_the_python_client_are_one_name(tmp_path):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.load import BrokerConfig
+from ledgermq.broker.delivery.pop_consumers import PopConsumers
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.group.engine import GroupEngine, GroupEvents
 from ledgermq.broker.interfaces import Arrivals
@@ -42,6 +43,13 @@ _DISK_FILES = 20
 _CROWDED_RATIO = 0.86
 _POLL_S = 0.02
 _HAND_OVER_S = 3.0
+
+
+class _NoConsumers(PopConsumers):
+    """No request is held at a node without clients."""
+
+    def is_wanted(self, group, key):
+        return True
 
 
 class Member:
@@ -192,7 +200,9 @@ class Member:
             read_disks=self.read_disks,
             **self._flags,
         )
-        self.delivery = DeliveryServices(self.config, replica, lambda *_: False, host.mono_ms)
+        self.delivery = DeliveryServices(
+            self.config, replica, lambda *_: False, _NoConsumers(), host.mono_ms
+        )
         return replica
 
     async def _join(self, process: Process, replica: GroupEngine) -> None:
@@ -224,6 +234,10 @@ class Member:
             on_change=self._on_change,
             on_transfer_ended=lambda reason: self._group.tell(self.name, reason),
             on_stop=on_stop,
+            before_write=lambda staged: self.delivery.popped.notes.append_waiting(
+                joins_write=staged is not None
+            ),
+            on_drop=lambda error: self.delivery.popped.dropped(error),  # noqa: PLW0108 - created later
         )
 
     def _on_role(self, role: "Role", term: int, leader: NodeId | None) -> None:

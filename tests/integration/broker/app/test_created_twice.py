@@ -52,7 +52,7 @@ async def test_retry_topic_gets_the_queues_that_an_operator_has_just_set(tmp_pat
         setting = asyncio.create_task(leader.node.put_group(wanted))
         await asyncio.sleep(0)  # the record is in the log but not applied
         assert "CG" not in leader.metadata.groups
-        await leader.requests.manager.ensure_group("CG")
+        await leader.requests.groups.manager.ensure_group("CG")
         await setting
         assert leader.metadata.topics["%RETRY%CG"].write_queue_nums == 4
 

@@ -109,7 +109,7 @@ def jobs_of(group, app):
         "scrape": scrape,
         "all offsets": lambda: all_offsets(app.requests, client(), request(43)),
         "new leader": lambda: called(app.requests.layouts.lead, True),
-        "silent clients": lambda: called(app.requests.manager.expire),
+        "silent clients": lambda: called(app.requests.groups.manager.expire),
         "held pulls": lambda: asyncio.sleep(0.25),
         "changed topic": lambda: called(app.requests.polling.wake_topic, "Other"),
     }

@@ -103,7 +103,7 @@ async def test_locks_from_before_an_older_leader_do_not_count(rig, monkeypatch):
 async def test_an_idle_older_master_drops_the_locks(rig, monkeypatch):
     await rig.restart(kill=True)
     with monkeypatch.context() as patch:
-        patch.setattr("ledgermq.broker.standalone.tables.HIDDEN", range(0))
+        patch.setattr("ledgermq.broker.standalone.tables.PRIVATE", range(0))
         await rig.restart()
     await rig.restart()
     assert await rig.lock("b", 0) == [0]
@@ -121,7 +121,7 @@ async def test_a_full_disk_grants_from_memory(rig, monkeypatch):
 
 async def test_health_names_an_inherited_holder(rig):
     await rig.restart()
-    obstacles = rig.app.requests.consumer_watch._obstacles
+    obstacles = rig.app.requests.groups.watch._obstacles
     for members, name in (["b"], "a client of the previous leader"), (["b", "a"], "a"):
         found = await obstacles.of("CG", [SimpleNamespace(place=("T", 0), head=0)], members)
         assert found["T", 0].lock == name

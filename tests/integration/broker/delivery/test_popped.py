@@ -476,7 +476,7 @@ async def test_a_busy_broker_that_is_killed_loses_no_popped_message(
         await until(lambda: runs)
         (message,) = decode_records(first.body)
         change = asyncio.ensure_future(broker.ask(ack_request(first, message, **fields)))
-        await until(lambda: broker.app.delivery.popped._notes.waiting)
+        await until(lambda: broker.app.delivery.popped.notes.waiting)
         runs[0]()  # the commit of the second pop
         assert (await second).code == 0
         broker.app.node.flush_offsets()

@@ -201,7 +201,7 @@ async def test_the_next_member_starts_at_the_beginning(tmp_path, reads):
 
 def leave(app):
     (connection,) = app.clients.consumer_connections("CG")
-    app.requests.manager.connection_closed(connection)
+    app.requests.groups.manager.connection_closed(connection)
 
 
 @pytest.mark.parametrize("event", ["transfer", "failed transfer", "kill"])

@@ -103,7 +103,7 @@ async def test_retries_that_wait_for_their_delay_also_at_a_new_leader(site: Site
     await site.all_show("mail", 3)
     await site.brokers.hand_over(await site.brokers.leader())
     await until(are_delayed, what="the retries at the new leader")
-    backlogs = (await site.brokers.leader()).requests.backlogs
+    backlogs = (await site.brokers.leader()).requests.groups.backlogs
     backlogs.delayed.lead(ready=True)
     await backlogs.prepare()
     assert backlogs.delayed.count("%RETRY%mail") == 3, "before the first survey"
@@ -116,7 +116,7 @@ async def test_a_scrape_and_a_survey_read_no_bodies(site: Site, monkeypatch) -> 
     read_at = source.read_at
     monkeypatch.setattr(source, "read_at", lambda *at: sizes.append(at[1]) or read_at(*at))
     monkeypatch.setattr(source, "gather_nowait", None)
-    await leader.requests.consumer_watch.close()
+    await leader.requests.groups.watch.close()
     sent = await site.producer.send("Orders", bytes(3000), keys="large")
     for name in names:
         await leader.node.create_group(SubscriptionGroupConfig(group_name=name))
@@ -127,7 +127,7 @@ async def test_a_scrape_and_a_survey_read_no_bodies(site: Site, monkeypatch) -> 
     assert await site.metric("queueing_latency", "g7")
     assert sizes == [], "the survey knows the store times"
 
-    leader.requests.consumer_watch.lead(ready=True)
+    leader.requests.groups.watch.lead(ready=True)
 
     async def named():
         return [(f.message_id, f.keys) for f in (await site.admin.health("g7")).findings]

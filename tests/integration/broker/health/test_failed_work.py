@@ -28,7 +28,7 @@ async def test_health_names_a_crashing_message(tmp_path, kind: str) -> None:
     attributes, pop = KINDS[kind]
 
     async def is_quiet() -> bool:
-        watch = (await keys.group.leader()).requests.consumer_watch
+        watch = (await keys.group.leader()).requests.groups.watch
         await watch._survey()
         return all(found.kind != "crash_loop" for found in (await admin.health("CG")).findings)
 

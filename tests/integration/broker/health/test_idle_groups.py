@@ -17,7 +17,7 @@ from tests.support.brokers import CLUSTER
 
 
 async def until_skipped(site: Site, group: str) -> ConsumerWatch:
-    watch = (await site.brokers.leader()).requests.consumer_watch
+    watch = (await site.brokers.leader()).requests.groups.watch
 
     async def is_skipped() -> bool:
         with patch.object(watch, "_measure", wraps=watch._measure) as measure:
@@ -64,7 +64,7 @@ async def test_failures_between_two_surveys(site: Site, outcome) -> None:
     await site.run("stock", lambda _: outcome)
     await until_skipped(site, "stock")
     leader = await site.brokers.leader()
-    async with leader.requests.consumer_watch._surveying:
+    async with leader.requests.groups.watch._surveying:
         await site.producer.send_many("Orders", ["x"] * 12)
         await until(lambda: leader.node.query_offset("stock", "Orders", 0) == 12)
     await finding(site.admin, "stock", "failing_handler")

@@ -240,7 +240,7 @@ async def test_a_step_of_a_survey_does_not_grow_with_the_groups(
 
         monkeypatch.setattr(leader.node, "query_offset", counted)
         monkeypatch.setattr(budget, "_ITERATION_MS", 0)
-        reports = await leader.requests.consumer_watch.reports()
+        reports = await leader.requests.groups.watch.reports()
 
         assert [report.lag for report in reports.values()] == [1] * groups
         assert sum(steps) >= 8 * groups

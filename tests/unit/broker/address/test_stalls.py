@@ -3,7 +3,8 @@
 import pytest
 
 from ledgermq.broker.address.stalls import Verdict, judge, may_wake
-from ledgermq.broker.state.clients import INHERITED_MS, ClientTable, ConsumerGroup, Member
+from ledgermq.broker.state.clients import INHERITED_MS, ClientTable, ConsumerGroup
+from ledgermq.broker.state.members import Member
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.bodies.known_consumers import KnownConsumers

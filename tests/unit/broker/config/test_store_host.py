@@ -57,11 +57,11 @@ async def test_follows_the_address_of_the_machine() -> None:
     own = ["127.0.0.1"]
     store_host = StoreHost("127.0.0.1", 10911, lambda: own[0])
     seen: list[str] = []
-    store_host.on_change = lambda: seen.append(store_host.host)
     for found in ("127.0.0.1", "198.51.100.2", "198.51.100.3", "127.0.0.1", "2001:db8::2"):
         own[0] = found
         await store_host.look_up()
-    assert seen == ["198.51.100.2", "198.51.100.3"]
+        seen.append(store_host.host)
+    assert seen == ["127.0.0.1", "198.51.100.2", *["198.51.100.3"] * 3]
     assert store_host.packed == pack_host("198.51.100.3:10911")
 
 

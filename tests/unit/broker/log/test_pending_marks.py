@@ -6,7 +6,7 @@ import pytest
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.broker.log.pending_appends import PendingAppends
+from ledgermq.broker.log.pending_appends import PendingAppends, ignore
 from ledgermq.broker.log.record_builder import RecordBuilder
 from tests.unit.broker.fakes import BROKER
 
@@ -48,7 +48,7 @@ class Log:
 
 @pytest.fixture
 def pending():
-    appends = PendingAppends(RecordBuilder(BROKER, lambda: 0), lambda *_: 0)
+    appends = PendingAppends(RecordBuilder(BROKER, lambda: 0), lambda *_: 0, ignore, ignore)
     appends.log = Log()
     return appends
 

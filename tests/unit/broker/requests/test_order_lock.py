@@ -99,7 +99,7 @@ async def test_expired_locks_are_forgotten() -> None:
 @pytest.fixture
 def bench() -> Bench:
     bench = Bench()
-    bench.serve(order_lock, locks=new_locks())
+    bench.serve(order_lock)
     bench.node.write(TopicPut(topic("T", 2)))
     return bench
 
@@ -125,8 +125,8 @@ async def test_lock_and_unlock(bench: Bench) -> None:
 )
 async def test_a_new_leader_lets_holders_lock_first(monkeypatch, group, led_ms, granted) -> None:
     bench = Bench()
-    locks = OrderLocks(LockRows(bench.node))
-    bench.serve(order_lock, locks=locks)
+    bench.serve(order_lock)
+    locks = bench.groups.locks
     bench.node.write(TopicPut(topic("T", 2)))
     locks.take_over(["g"], 1000)
     monkeypatch.setattr(order_lock, "mono_ms", lambda: 1000 + led_ms)
