@@ -121,6 +121,10 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
         """Host and port of `group_address`."""
         return split_address(self.group_address) or ("", 0)
 
+    def is_vip(self, address: str) -> bool:
+        """Whether an address of this broker is that of Java's VIP channel."""
+        return address.endswith((f":{self.listen_port - 2}", f":{self.group_place[1] - 2}"))
+
     @cached_property
     def store_host(self) -> StoreHost:
         """`address` as records hold it; a host name is resolved at the first use."""

@@ -229,6 +229,10 @@ class InvisibleTable:
         """Return the pops of a group from a queue."""
         return [i for i in self._pops.values() if i.note.handle.queue == queue]
 
+    def handles_of(self, group: str) -> list[Handle]:
+        """Return the handles of a group's unordered pops."""
+        return [h for h in self._pops if h.queue.group == group and h.start >= 0]
+
     def unfinished(self, queue: GroupQueue) -> Unfinished | None:
         """Return the invisible messages of a queue, without those of a lease; None: it has none."""
         if not self._counts.get(queue):

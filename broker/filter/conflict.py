@@ -34,40 +34,64 @@ def _compiled(selector: Selector) -> Filter:
         return _compiled(NOTHING)
 
 
+class Foreign(NamedTuple):
+    """The verdict on a foreign message.
+
+    Attributes:
+        is_awaited: it must wait for a member that wants it.
+        unwanted_by: the narrowest filter of a member that does not want it.
+        is_typical: no foreign message of this reader is awaited, or passes that filter.
+    """
+
+    is_awaited: bool
+    unwanted_by: Selector | None
+    is_typical: bool
+
+
 class Conflict(NamedTuple):
     """What a reader would skip although another member wants it: the *foreign* messages.
 
     Attributes:
-        is_foreign: takes the properties of a message.
+        judge: takes the properties of a message; None: it is not foreign.
         comparisons: the cost of that; see `Filter`.
         codes: the tags codes that they can have; None: any.
     """
 
-    is_foreign: Callable[[Mapping[str, str]], bool]
+    judge: Callable[[Mapping[str, str]], Foreign | None]
     comparisons: int
     codes: Collection[int] | None = None
 
 
 @lru_cache(maxsize=256)
-def conflict_of(own: frozenset[Selector], every: frozenset[Selector]) -> Conflict | None:
+def conflict_of(
+    own: frozenset[Selector], every: frozenset[Selector], awaited: frozenset[Selector]
+) -> Conflict | None:
     """Compare a reader that gets what passes all `own` selectors with those of `every` member."""
-    others = [other for other in every if not all(_includes(one, other) for one in own)]
+    others = [other for other in every if not all(includes(one, other) for one in own)]
     if not others:
         return None
     mine, theirs = list(map(_compiled, own)), list(map(_compiled, others))
+    by_width = sorted(every, key=lambda s: (s in others, isinstance(s, str), len(s), sorted(s)))
 
-    def is_foreign(properties: Mapping[str, str]) -> bool:
-        is_own = all(one.matches(properties) for one in mine)
-        return not is_own and any(one.matches(properties) for one in theirs)
+    def judge(properties: Mapping[str, str]) -> Foreign | None:
+        if all(one.matches(properties) for one in mine):
+            return None
+        wanting = {s for s, one in zip(others, theirs, strict=True) if one.matches(properties)}
+        if not wanting:
+            return None
+        unwanted_by = next((one for one in by_width if one not in wanting), None)
+        is_typical = unwanted_by not in others and awaited.isdisjoint(others)
+        return Foreign(not awaited.isdisjoint(wanting), unwanted_by, is_typical)
 
     codes = None
     if all(isinstance(other, frozenset) for other in others):
         tags = {tag for other in others for tag in other}
-        codes = {java_hash(t) for t in tags if not all(_includes(s, frozenset([t])) for s in own)}
-    return Conflict(is_foreign, sum(one.comparisons for one in mine + theirs), codes)
+        codes = {java_hash(t) for t in tags if not all(includes(s, frozenset([t])) for s in own)}
+    return Conflict(judge, sum(one.comparisons for one in mine + theirs), codes)
 
 
-def _includes(wide: Selector, narrow: Selector) -> bool:
+def includes(wide: Selector, narrow: Selector) -> bool:
+    """Whether all messages that pass `narrow` are known to pass `wide`."""
     if isinstance(wide, frozenset) and isinstance(narrow, frozenset):
         return wide >= narrow
     return wide in (ALL, narrow)
@@ -76,9 +100,9 @@ def _includes(wide: Selector, narrow: Selector) -> bool:
 def conflict_of_retries(by_topic: Mapping[str, Conflict]) -> Conflict | None:
     """Return the conflict in a retry topic, which has the messages of all these topics."""
 
-    def is_foreign(properties: Mapping[str, str]) -> bool:
+    def judge(properties: Mapping[str, str]) -> Foreign | None:
         conflict = by_topic.get(properties.get(PropertyName.RETRY_TOPIC, ""))
-        return conflict is not None and conflict.is_foreign(properties)
+        return conflict.judge(properties) if conflict else None
 
     costs = [conflict.comparisons for conflict in by_topic.values()]
-    return Conflict(is_foreign, max(costs)) if costs else None
+    return Conflict(judge, max(costs)) if costs else None

@@ -39,6 +39,7 @@ class Obstacles:
     ) -> None:
         self._config = config
         self._metadata = engine.metadata
+        self._node = engine.node
         self._gauge = engine.gauge
         self._locks = locks
         self._layouts = layouts
@@ -61,8 +62,8 @@ class Obstacles:
 
     def skipped(self, group: str) -> list[Cause]:
         """Return a cause for each topic in which a member has skipped what another one wanted."""
-        names = self._metadata.offsets.get(group, ())
-        found = ((topic, self._filters.skipped_since_ms(group, topic)) for topic in names)
+        names = self._node.topics_with_rows(group)
+        found = ((topic, self._filters.skips.since_ms(group, topic)) for topic in names)
         return [Cause(topic=topic, since_ms=since_ms) for topic, since_ms in found if since_ms]
 
     def rejection(self, group: str, now: Now) -> str:

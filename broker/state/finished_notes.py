@@ -34,6 +34,7 @@ class FinishedNotes:
 
     def __init__(self) -> None:
         self._notes: dict[_Key, Finished] = {}
+        self._keys: dict[str, dict[_Key, None]] = {}  # those of `_notes`, by consumer group
         # The client that has got a note, and has not unlocked since.
         self._readers: dict[_Key, str] = {}
         self._size = 0
@@ -43,6 +44,7 @@ class FinishedNotes:
         if self._notes.get(key) is not _RESET:
             self._drop(key)
             self._notes[key] = note
+            self._keys.setdefault(key[0], {})[key] = None
             self._size += len(note.messages) + _OVERHEAD
         while self._size > MAX_MESSAGES:
             self._drop(next(iter(self._notes)))
@@ -72,16 +74,22 @@ class FinishedNotes:
         self.committed(key, -1)
 
     def apply(self, event: GroupEvent) -> None:
-        """A note outlasts its member, but no reset of its offset."""
+        """A note outlasts its member, but no reset, and no reader that cannot use it."""
         match event:
+            case MemberJoined(group, member):
+                if member.polls and not member.is_idle:
+                    for key in [k for k in self._keys.get(group, ()) if k[1] in member.topics]:
+                        self.ignored(key)
             case OffsetsReset(offsets):
                 self._reset(offsets)
             case GroupDeleted(group):
-                self._reset([key for key in self._notes if key[0] == group])
+                self._reset(list(self._keys.get(group, ())))
+            case TopicDeleted(topic):
+                self._reset([key for key in self._notes if key[1] == topic])
             case LeadershipChanged():
                 # Another leader may reset the offsets.
-                self._notes, self._readers, self._size = {}, {}, 0
-            case MemberJoined() | MemberLeft() | TopicChanged() | TopicDeleted():
+                self._notes, self._keys, self._readers, self._size = {}, {}, {}, 0
+            case MemberLeft() | TopicChanged():
                 pass
             case _:
                 assert_never(event)
@@ -94,3 +102,6 @@ class FinishedNotes:
         self._readers.pop(key, None)
         if note := self._notes.pop(key, None):
             self._size -= len(note.messages) + _OVERHEAD
+            del self._keys[key[0]][key]
+            if not self._keys[key[0]]:
+                del self._keys[key[0]]

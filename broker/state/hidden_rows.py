@@ -38,10 +38,14 @@ LOCKS_TERM: Final = POP_GROUP, POP_TOPIC, 131_071
 REQUEST_MODE_ID: Final = 65_537
 # The time at which "latest" begins: `delivery/latest.py`.
 SUBSCRIBED_ID: Final = 65_543
+# 1 if a `PullConsumer` has set that time before its first poll.
+OPENED_ID: Final = 65_552
 # The number of different filters, or 0 for one: `delivery/filter_conflicts.py`.
 FILTER_COUNT_ID: Final = 65_545
-# The times of the first and the last skip: `delivery/filter_conflicts.py`.
-SKIPPED_IDS: Final = 65_546, 65_547
+# The fields of `Skips`; 0.6.0 knows the first two: `delivery/skips.py`.
+SKIPPED_IDS: Final = range(65_546, 65_551)
+# Never stored: a follower reports a skip under this id in request 15.
+SKIP_REPORT_ID: Final = 65_551
 # The fields of a `Loss`: `delivery/losses.py`.
 LOSS_IDS: Final = range(65_557, 65_561)
 # By queue id, the hash of the client that holds the ordered lock, or 0: `lock_rows.py`.

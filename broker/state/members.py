@@ -28,6 +28,7 @@ class Member:
         waits_at: by topic and queue id, the offset at which a consumer waits for pops by key.
         subscriptions: a consumer's own ones, by topic.
         wants_latest: where a consumer starts in a queue without an offset.
+        has_sought, never_popped: see `ConsumerData`.
     """
 
     client_id: str
@@ -46,6 +47,8 @@ class Member:
     waits_at: dict[tuple[str, int], int] = field(default_factory=dict)
     subscriptions: Mapping[str, SubscriptionData] = field(default_factory=dict)
     wants_latest: bool = False
+    has_sought: bool = False
+    never_popped: bool = False
 
     def selectors(self) -> Iterator[tuple[str, Selector]]:
         """Yield each topic with its filter, if the consumer moves the group's offsets."""

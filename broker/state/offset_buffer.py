@@ -81,6 +81,10 @@ class OffsetBuffer:
         """The topics in which offsets of a group have changed."""
         return self._moved.get(group, ())
 
+    def groups_of(self, topic: str) -> list[str]:
+        """The groups whose offsets in a topic have changed."""
+        return [group for group, by_topic in self._moved.items() if topic in by_topic]
+
     def __iter__(self) -> Iterator[_Row]:
         """Group, topic, queue id and offset of each that changed."""
         return self._rows(self._moved)

@@ -19,10 +19,12 @@ from .topics import find_group, group_name_problem
 LOCK_LIVE_MS: Final = 60_000
 # A lock is released this long after its client has been found missing from the group.
 GONE_MS: Final = 5000
+# Java, Go and C++ consumers go on for so long after a renewal, even without a connection.
+TRUSTED_MS: Final = 30_000
 # Java and Go consumers find a new leader within 30 s, and renew their locks every 20 s. A leader
 # knows all locks after this time, even if the previous one has not stored them.
 RELOCK_MS: Final = 55_000
-# ledgermq's ordered consumers renew their locks every second. Such a leader gives them so long.
+# How long a leader without stored locks waits for ledgermq's consumers, which renew every second.
 RECLAIM_MS: Final = 5000
 # Clients send a heartbeat so often. Until then, a new leader does not miss an inherited holder.
 REJOIN_MS: Final = 30_000
@@ -32,13 +34,18 @@ _REPORTED_MS: Final = 600_000
 
 @dataclass(slots=True)
 class _Lock:
-    """The lock of one queue; `client_id` is "" until this leader has seen the holder."""
+    """The lock of one queue.
+
+    Attributes:
+        client_id: "" until this leader has seen the holder.
+        kept_until_ms: until then it lasts even if its holder is missing.
+    """
 
     holder: int
     renewed_ms: int
     is_ordered: bool = True
     client_id: str = ""
-    rejoins_ms: int = 0
+    kept_until_ms: int = 0
     missing_since_ms: int | None = None
     awaits_commit: bool = False
 
@@ -97,6 +104,7 @@ class OrderLocks:
         members: Collection[str] = (),
         *,
         ordered: bool = True,
+        is_classic: bool = False,
     ) -> list[MessageQueue]:
         """Lock queues or renew their locks; returns those that the client holds now.
 
@@ -107,6 +115,7 @@ class OrderLocks:
             now_ms: the time.
             members: ids of the group's connected clients; empty if they are not known.
             ordered: whether the client processes messages in order.
+            is_classic: whether it relies on `TRUSTED_MS`.
         """
         held, me = [], holder_of(client_id)
         stored = me if ordered and group_name_problem(group) is None else 0
@@ -122,8 +131,10 @@ class OrderLocks:
                 lock = locks[queue_id] = _Lock(me, now_ms, awaits_commit=is_changed and ordered)
             lock.client_id, lock.is_ordered = client_id, ordered
             lock.renewed_ms, lock.missing_since_ms = now_ms, None
-            if client_id in members:
-                lock.rejoins_ms = 0
+            if is_classic:
+                lock.kept_until_ms = now_ms + TRUSTED_MS
+            elif client_id in members:
+                lock.kept_until_ms = 0
             held.append(queue)
         return held
 
@@ -185,29 +196,66 @@ class OrderLocks:
         """Return the consumer groups that may have locks on a topic."""
         return {group for group, name in (*self._locks, *self._rows.places()) if name == topic}
 
-    def expire(self, now_ms: int) -> None:
-        """Store the end of expired locks, which each new leader would otherwise revive."""
+    def set_missing(
+        self,
+        group: str,
+        topic: str,
+        client_id: str,
+        since_ms: int | None,
+        *,
+        has_ended: bool = False,
+    ) -> bool:
+        """Record since when a client is missing, or its return; return whether it has locks."""
+        if not (self._locks.get((group, topic)) or (since_ms and self._rows.holders(group, topic))):
+            return False
+        me = holder_of(client_id)
+        own = {n: lock for n, lock in self._of(group, topic).items() if lock.holder == me}
+        for queue_id, lock in own.items():
+            lock.missing_since_ms = since_ms
+            if has_ended:
+                lock.kept_until_ms = 0
+                self._put(group, topic, queue_id, 0)
+        return bool(own)
+
+    def store_ends(self, group: str, topic: str, now_ms: int, members: Collection[str]) -> bool:
+        """Store the end of ended locks, which a new leader would revive.
+
+        Returns:
+            Whether further locks will end unless their holders return.
+        """
+        will_end = False
+        for queue_id, lock in self._of(group, topic).items():
+            is_unclaimed = lock.name(members) != lock.client_id and now_ms >= lock.kept_until_ms
+            if is_unclaimed or not _is_held(lock, now_ms, members):
+                self._put(group, topic, queue_id, 0)
+            else:
+                will_end |= lock.missing_since_ms is not None
+        return will_end
+
+    def expire(self, now_ms: int, members_of: Callable[[str], Collection[str]]) -> None:
+        """Call `store_ends` for all locks, and forget those that have long expired."""
 
         def visit(place: tuple[str, str]) -> None:
-            locks = self._of(*place)
-            for queue_id in [n for n, lock in locks.items() if _is_expired(lock, now_ms)]:
-                self._put(*place, queue_id, 0)
-                if now_ms - locks[queue_id].renewed_ms > _REPORTED_MS:
-                    del locks[queue_id]
+            if locks := self._of(*place):
+                self.store_ends(*place, now_ms, set(members_of(place[0])))
+            for queue_id in [
+                n for n, one in locks.items() if now_ms - one.renewed_ms > _REPORTED_MS
+            ]:
+                del locks[queue_id]
             if not locks:
                 del self._locks[place]
 
         places = list(self._locks)
         if self._leads and self._rows.is_used:
             self._rows.put_term(is_complete=self.knows_all(now_ms))
-            if not self._is_loaded and now_ms - self._leads_ms > LOCK_LIVE_MS:
+            if not self._is_loaded and now_ms - self._leads_ms > REJOIN_MS:
                 places, self._is_loaded = places + self._rows.places(), True
         sweep(places, visit)
 
     def _of(self, group: str, topic: str) -> dict[int, _Lock]:
         if (locks := self._locks.get((group, topic))) is None:
             stored, ms = self._rows.holders(group, topic) if self._leads else {}, self._leads_ms
-            locks = {n: _Lock(one, ms, rejoins_ms=ms + REJOIN_MS) for n, one in stored.items()}
+            locks = {n: _Lock(one, ms, kept_until_ms=ms + REJOIN_MS) for n, one in stored.items()}
             self._locks[group, topic] = locks
         return locks
 
@@ -225,13 +273,13 @@ class OrderLocks:
 def _is_held(lock: _Lock, now_ms: int, members: Collection[str]) -> bool:
     if _is_expired(lock, now_ms):
         return False
-    if not members or lock.name(members) in members:
+    if lock.name(members) in members or not (members or lock.missing_since_ms):
         lock.missing_since_ms = None
         return True
     # Its connection may only be broken for a moment.
     if lock.missing_since_ms is None:
         lock.missing_since_ms = now_ms
-    return now_ms - lock.missing_since_ms < GONE_MS or now_ms < lock.rejoins_ms
+    return now_ms - lock.missing_since_ms < GONE_MS or now_ms < lock.kept_until_ms
 
 
 def _is_expired(lock: _Lock, now_ms: int) -> bool:

@@ -415,7 +415,9 @@ class Admin:
             await put_group(self._session, address, settings)
 
     async def delete_group(self, group: str) -> None:
-        """Delete a consumer group and its offsets; its retry and dead-letter topics stay.
+        """Delete a consumer group, its offsets and leases; its retry and dead-letter topics stay.
+
+        A new group of that name does not get the retries that are stored by now.
 
         Raises:
             AdminError: also if a broker has no leader now; the group is deleted at the others.

@@ -145,6 +145,7 @@ class Instance:
         self._jobs: set[asyncio.Task[None]] = set()
         self._failure: BackgroundFailure | None = None
         self._heartbeat_due: set[str] = set()
+        self._heartbeat_version = 0
         self._heartbeat_wake = asyncio.Event()
         self._heartbeat_sent: set[str] = set()
         # The brokers that have just fallen silent: perhaps only one connection has.
@@ -416,6 +417,11 @@ class Instance:
 
     # --- heartbeats ---------------------------------------------------------------------------
 
+    def announce_change(self) -> None:
+        """`send_heartbeats` with new content; those that are in flight are repeated."""
+        self._heartbeat_version += 1
+        self.send_heartbeats()
+
     def send_heartbeats(self) -> None:
         """Send a heartbeat to every broker now."""
         self._heartbeat_due |= self._heartbeat_targets()
@@ -441,7 +447,7 @@ class Instance:
             while True:
                 sending = {address: task for address, task in sending.items() if not task.done()}
                 for address in (self._heartbeat_due & self._heartbeat_targets()) - sending.keys():
-                    sending[address] = group.create_task(self._send_heartbeat(address))
+                    sending[address] = group.create_task(self._send_current_heartbeat(address))
                 self._heartbeat_due.clear()
                 self._heartbeat_wake.clear()
                 try:
@@ -479,6 +485,12 @@ class Instance:
             return False
         self.routes.answered(follower)
         return bool(header.lmq_relayed)
+
+    async def _send_current_heartbeat(self, address: str) -> None:
+        version = None
+        while version != self._heartbeat_version:
+            version = self._heartbeat_version
+            await self._send_heartbeat(address)
 
     async def _send_heartbeat(self, address: str) -> None:
         try:

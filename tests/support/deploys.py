@@ -95,3 +95,8 @@ def heartbeat(tags: str = "*", client_id: str = "classic", **fields: Any) -> Rem
     data = ConsumerData(group_name="G", subscription_data_set=wanted, **fields)
     body = HeartbeatData(client_id=client_id, consumer_data_set=[data]).encode()
     return request(RequestCode.HEART_BEAT, body=body)
+
+
+def of_java(command: RemotingCommand) -> RemotingCommand:
+    command.language = "JAVA"
+    return command

@@ -121,6 +121,16 @@ class KeyLeases:
             del self._handed_over[queue]
         return table
 
+    def handed_over_for(
+        self, queue: GroupQueue, offset: int, *, has_sought: bool
+    ) -> KeyTable | None:
+        """`handed_over` for a pull; a program that chooses its offset wants all messages."""
+        if (table := self._handed_over.get(queue)) is not None and (
+            has_sought or offset < table.floor
+        ):
+            del self._handed_over[queue]
+        return self.handed_over(queue) if table is not None else None
+
     def queues(self) -> list[GroupQueue]:
         """Return the queues that have rows."""
         return list(self._kept)

@@ -58,6 +58,8 @@ class ConsumerData(Body):
     Attributes:
         lmq_upgrade: ledgermq; the release that this gRPC client needs to keep order at a shutdown.
         lmq_has_polled: ledgermq; whether the program of a `PullConsumer` has called `poll`.
+        lmq_has_sought: ledgermq; it has called `seek` for a queue since its last commit.
+        lmq_never_popped: ledgermq; the program of a `SimpleConsumer` has asked for no message yet.
     """
 
     group_name: str = ""
@@ -68,6 +70,8 @@ class ConsumerData(Body):
     unit_mode: bool = False
     lmq_upgrade: str | None = None
     lmq_has_polled: bool | None = None
+    lmq_has_sought: bool | None = None
+    lmq_never_popped: bool | None = None
 
 
 class HeartbeatData(Body):

@@ -80,16 +80,41 @@ async def test_an_inherited_lock_ends_without_renewals(members: str, free_ms: in
 
 async def test_no_later_leader_revives_an_expired_lock() -> None:
     locks = inherited()
-    locks.expire(LOCK_LIVE_MS + 1)
+    locks.expire(LOCK_LIVE_MS + 1, lambda _: ["a"])
     await until(lambda: ("g", "T") in locks._locks)
     locks.take_over(["g"], 0)
     assert locks.holder("g", queue(0)) == ""
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("is_classic", "has_ended", "end_ms"),
+    [(False, False, 7000), (True, False, 31_000), (True, True, 7000)],
+)
+async def test_the_lock_of_a_member_that_has_left(is_classic, has_ended, end_ms, restarts) -> None:
+    for now_ms in end_ms - 1, end_ms:
+        locks = inherited()
+        locks.lock("g", "a", [queue(0)], 1000, ["a"], is_classic=is_classic)
+        assert locks.set_missing("g", "T", "a", 2000, has_ended=has_ended)
+        assert locks.store_ends("g", "T", now_ms, ()) == (now_ms < end_ms)
+        if restarts:
+            locks.take_over(["g"], now_ms)
+        is_free = now_ms == end_ms or (has_ended and restarts)
+        assert bool(locks.lock("g", "b", [queue(0)], now_ms, ["b"])) == is_free
+
+
+@pytest.mark.parametrize(("members", "holder"), [("", ""), ("a", "a")])
+async def test_a_second_restart_revives_no_lock_whose_holder_never_came(members, holder) -> None:
+    locks = inherited()
+    locks.store_ends("g", "T", 30_000, list(members))
+    locks.take_over(["g"], 0)
+    assert locks.holder("g", queue(0), ["a"]) == holder
+
+
 async def test_expired_locks_are_forgotten() -> None:
     locks = inherited()
     locks.lock("h", "a", [queue(0)], 3_600_000)
-    locks.expire(3_600_000)
+    locks.expire(3_600_000, lambda _: ())
     await until(lambda: list(locks._locks) == [("h", "T")])
 
 
