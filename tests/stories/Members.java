@@ -4,12 +4,14 @@ import java.io.PrintStream;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
+import java.util.Arrays;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.MessageSelector;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
@@ -22,6 +24,9 @@ import org.apache.rocketmq.common.message.MessageExt;
  *
  * <p>A connection sends NAMESERVER;GROUP;TOPICS;TAGS;KIND;ORDER;START, and its end stops the member. It
  * gets an empty line after the start, and then the body of each handled message.
+ *
+ * <p>A script adds ;BAD;TIMES;RETRIES. The messages with the numbers BAD then fail so many times, and each
+ * delivery gets a line with its fields.
  */
 public final class Members {
     public static void main(String[] arguments) throws Exception {
@@ -35,7 +40,7 @@ public final class Members {
 
     private static void serve(Socket socket) {
         try (socket) {
-            BufferedReader in = new BufferedReader(new InputStreamReader(socket.getInputStream()));
+            BufferedReader in = new BufferedReader(new InputStreamReader(socket.getInputStream(), "UTF-8"));
             PrintStream out = new PrintStream(socket.getOutputStream(), true);
             String[] words = in.readLine().split(";");
             ConsumeFromWhere start = words[6].equals("latest")
@@ -55,9 +60,16 @@ public final class Members {
         client.setPollNameServerInterval(3000);
     }
 
-    private static <T> T handle(List<MessageExt> messages, PrintStream out, T result) {
-        messages.forEach(message -> out.println(new String(message.getBody())));
-        return result;
+    private static boolean handle(MessageExt message, String[] words, PrintStream out) {
+        String body = new String(message.getBody());
+        if (words.length == 7) {
+            out.println(body);
+            return true;
+        }
+        String number = body.substring(1, body.indexOf(','));
+        out.println(Arrays.asList(number, message.getReconsumeTimes(), message.getTopic(), message.getTags(),
+            message.getKeys(), message.getFlag(), message.getUserProperty("region"), body.hashCode()));
+        return !List.of(words[7].split(",")).contains(number) || message.getReconsumeTimes() >= Integer.parseInt(words[8]);
     }
 
     private static AutoCloseable push(String[] words, ConsumeFromWhere start, PrintStream out) throws Exception {
@@ -66,14 +78,22 @@ public final class Members {
         consumer.setConsumeFromWhere(start);
         consumer.setAwaitTerminationMillisWhenShutdown(5000);
         for (String topic : words[2].split(",")) {
-            consumer.subscribe(topic, words[3]);
+            consumer.subscribe(topic, words[3].startsWith("sql:")
+                ? MessageSelector.bySql(words[3].substring(4)) : MessageSelector.byTag(words[3]));
+        }
+        if (words.length > 7) {
+            consumer.setMaxReconsumeTimes(Integer.parseInt(words[9]));
         }
         if (words[5].equals("none")) {
-            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) ->
-                handle(messages, out, ConsumeConcurrentlyStatus.CONSUME_SUCCESS));
+            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+                context.setDelayLevelWhenNextConsume(1);
+                return handle(messages.get(0), words, out)
+                    ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS : ConsumeConcurrentlyStatus.RECONSUME_LATER;
+            });
         } else {
             consumer.registerMessageListener((MessageListenerOrderly) (messages, context) ->
-                handle(messages, out, ConsumeOrderlyStatus.SUCCESS));
+                handle(messages.get(0), words, out)
+                    ? ConsumeOrderlyStatus.SUCCESS : ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT);
         }
         consumer.start();
         return consumer::shutdown;
@@ -92,7 +112,7 @@ public final class Members {
         AtomicBoolean isOver = new AtomicBoolean();
         Thread polling = new Thread(() -> {
             while (!isOver.get()) {
-                handle(consumer.poll(200), out, null);
+                consumer.poll(200).forEach(message -> handle(message, words, out));
             }
         });
         polling.start();

@@ -5,62 +5,29 @@ import random
 import re
 import signal
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from itertools import count, islice
+from itertools import count, groupby, islice
 from pathlib import Path
-from typing import NamedTuple
 
 import click
 
 from tests.support.releases import RELEASES
 
-from .comparison import differences
-from .generator import generate
-from .model import Outcome, Violation
-from .shrinking import shrink_story
+from .rounds import ROUND_SIZE, Round, generate, to_rounds
+from .search import Search
 from .stage import Stage, java_members
-from .story import Step, Story, parse, to_text
-
-_PASSES = 3
+from .story import Story, parse
 
 
-class Failure(NamedTuple):
-    name: str
-    steps: list[Step]
-    violations: list[Violation]
-    verdict: str = "not compared with the last release yet"
-
-    def report(self, path: Path) -> None:
-        notes = (
-            self.verdict,
-            *(f"{rule}: {' '.join(text.split())}" for rule, text in self.violations),
-        )
-        text = "".join(f"# {note}\n" for note in notes) + to_text(self.steps)
-        path.write_text(text)
-        print(f"{path}\n{text}", flush=True)
-
-
-def compare(steps: list[Step], released: Stage) -> str:
-    for _ in range(_PASSES):
-        if found := released.play(steps).violations:
-            return f"the last release fails too: {found[0].rule}"
-    return f"REGRESSION: the last release passes {_PASSES} times"
-
-
-def lasting_differences(
-    steps: list[Step], first: Outcome, tested: Stage, released: Stage
-) -> list[Violation]:
-    """Return the differences from the last release that show in each of several pairs of runs."""
-    found = differences(steps, first.measurements, released.play(steps).measurements)
-    for _ in range(_PASSES - 1):
-        if found:
-            again = differences(
-                steps, *(one.play(steps).measurements for one in (tested, released))
-            )
-            found = {name: text for name, text in again.items() if name in found}
-    return [Violation(f"{name} differs", text) for name, text in found.items()]
+def _generated(seeds: Iterator[int], without: str) -> Iterator[Round]:
+    for _, some in groupby(seeds, lambda seed: seed // ROUND_SIZE):
+        yield {
+            str(seed): Story(s for s in generate(seed) if not re.search(without, str(s))).steps
+            for seed in some
+        }
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -70,9 +37,9 @@ def lasting_differences(
 @click.option("--seeds", type=int, help="Play at most this many.")
 @click.option("--commit", help="Test this commit instead of the checkout.")
 @click.option("--last", default=RELEASES[-1], help="The commit of the last release.")
-@click.option("--compare-every", default=5, help="Compare every Nth story, also if it passes.")
+@click.option("--compare-every", default=3, help="Compare every Nth round, and all scripts.")
 @click.option("--without", default="^$", help="Omit the generated steps that match this pattern.")
-@click.option("--jobs", default=6, help="Stories at a time.")
+@click.option("--jobs", default=3, help=f"Rounds at a time; each has {ROUND_SIZE} stories.")
 @click.option("--shrink-minutes", default=10.0, help="Then shrink the failures for this long.")
 @click.option("--out", default="build/stories", type=Path, help="For failed stories and logs.")
 def main(
@@ -89,60 +56,41 @@ def main(
     shrink_minutes: float,
     out: Path,
 ) -> None:
-    first = random.randrange(10**9) if seed is None else seed
-    sources: Iterator[Path | int] = iter(files) if files else islice(count(first), seeds)
-    end_s = math.inf if files else time.monotonic() + 60 * minutes
-    played: list[str] = []
-    compared: list[str] = []
-    different: list[str] = []
+    first = random.randrange(0, 10**9, ROUND_SIZE) if seed is None else seed
+    given = to_rounds({path.stem: parse(path.read_text("utf-8")) for path in files})
+    rounds = enumerate(given or _generated(islice(count(first), seeds), without), 1)
+    end_s, lock = math.inf if files else time.monotonic() + 60 * minutes, threading.Lock()
     out.mkdir(parents=True, exist_ok=True)
-    failures: list[Failure] = []
 
-    def search(_job: int) -> None:
-        while time.monotonic() < end_s and (source := next(sources, None)) is not None:
-            if isinstance(source, Path):
-                name, steps = source.stem, parse(source.read_text())
-            else:
-                kept = (step for step in generate(source) if not re.search(without, str(step)))
-                name, steps = str(source), Story(kept).steps
-            played.append(name)
-            is_compared = len(played) % compare_every == 0
-            outcome = tested.play(steps, out / name)
-            if is_compared and outcome.measurements:
-                compared.append(name)
-                if found := lasting_differences(steps, outcome, tested, released):
-                    verdict = f"REGRESSION: it differs from the last release {_PASSES} times"
-                    different.append(name)
-                    Failure(name, steps, found, verdict).report(out / f"{name}.story")
-            elif found := outcome.violations:
-                failures.append(failure := Failure(name, steps, found))
-                failure.report(out / f"{name}.story")
-
-    def shrink(failure: Failure) -> None:
-        def fails(steps: list[Step]) -> bool:
-            found = tested.play(steps).violations if time.monotonic() < end_s else []
-            return failure.violations[0].rule in dict(found)
-
-        steps = shrink_story(failure.steps, fails)
-        shrunk = failure._replace(steps=steps, verdict=compare(steps, released))
-        shrunk.report(out / f"{failure.name}-shrunk.story")
+    def play_rounds(_job: int) -> None:
+        while time.monotonic() < end_s:
+            with lock:
+                number, stories = next(rounds, (0, {}))
+            if not stories:
+                return
+            search.play(stories, is_compared=number % compare_every == 0)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the clusters stop
-    with (
-        java_members() as port,
-        Stage(commit, port) as tested,
-        Stage(last, port) as released,
-        ThreadPoolExecutor(jobs) as pool,
-    ):
+    with java_members() as port, ThreadPoolExecutor(jobs) as pool:
+        tested, released = Stage(commit, port), Stage(last, port)
+        search = Search(tested, released, out)
+        failures, different = search.failures, search.different
         try:
-            list(pool.map(search, range(jobs)))
+            list(pool.map(play_rounds, range(jobs)))
             end_s = time.monotonic() + 60 * shrink_minutes
-            list(pool.map(shrink, failures if shrink_minutes else ()))
+            list(
+                pool.map(lambda one: search.shrink(one, end_s), failures if shrink_minutes else ())
+            )
         finally:
             tested.interrupt()
             released.interrupt()
-    print(f"{len(failures)} of {len(played)} stories failed", "" if files else f"from seed {first}")
-    print(f"{len(different)} of {len(compared)} passing stories differ from the last release")
+    print(
+        f"{len(failures)} of {len(search.played)} stories failed",
+        "" if files else f"from seed {first}",
+    )
+    print(
+        f"{len(different)} of {len(search.compared)} passing stories differ from the last release"
+    )
     sys.exit(bool(failures or different))
 
 

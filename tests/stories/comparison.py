@@ -1,45 +1,77 @@
 """Compares the measurements of a story that passes with both releases. No I/O."""
 
-from collections.abc import Mapping
+import re
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from .model import Measurements
 from .story import Step, to_text
 
 # By measurement: how much worse than the last release's it may be, absolutely and as a share.
+# The results of a script's calls must be equal.
 TOLERANCES = {
-    "received": (20, 0.1),  # different bodies of a consumer group; in both directions
+    "received": (20, 0.1),  # different bodies of a consumer group
     "dead letters": (0, 0),
     "repeats": (20, 0.5),
     "refusals": (0, 0),
     "findings": (0, 0),  # of `doctor`
     "delay": (10, 0.5),  # seconds of the longest wait for deliveries
+    "duration": (10, 1),  # seconds of a call
+    "pause": (0.5, 0.1),  # seconds until a retry or a delayed message arrives
+    "lease": (1.5, 0),  # seconds until a leased message returns
 }
+_IN_BOTH_DIRECTIONS = ("received", "pause", "lease")
 
 
 class Intended(NamedTuple):
-    """A measurement that differs in stories with some text, and the changelog's words about it."""
+    """A measurement that differs once a story matches a pattern, and the changelog's words."""
 
     measurement: str
     in_story: str
     changelog: str
 
 
-INTENDED = (
-    Intended("delay", "fate=down", "A batch worker no longer guesses outages"),
-    Intended("delay", "outage", "A batch worker no longer guesses outages"),
-)
+INTENDED = (Intended("delay", "fate=down|outage", "A batch worker no longer guesses outages"),)
 
 
-def differences(
-    steps: list[Step], new: Mapping[str, float], old: Mapping[str, float]
-) -> dict[str, str]:
-    """Describe the differences, by measurement. A release that lacks a call measures nothing."""
-    intended = {one.measurement for one in INTENDED if one.in_story in to_text(steps)}
-    found = {}
-    for name in sorted(new.keys() & old.keys()):
-        kind, worse = name.partition(" of ")[0], new[name] - old[name]
+@dataclass
+class Difference:
+    """Two runs show the same difference if its `name` and `values` are equal."""
+
+    name: str
+    values: object
+    text: str = field(compare=False)
+
+    @property
+    def line(self) -> int | None:
+        found = re.search(r" of line (\d+)", self.name)
+        return int(found[1]) if found else None
+
+
+def differences(steps: list[Step], new: Measurements, old: Measurements) -> list[Difference]:
+    """Return those up to the first different result, on which all later ones depend."""
+    found = []
+    for name in filter(old.__contains__, new):
+        kind, now, was = name.partition(" of ")[0], new[name], old[name]
+        if isinstance(now, str) or isinstance(was, str):
+            if now != was:
+                found.append(Difference(name, was, _contrast(str(now), str(was))))
+                break
+            continue
         absolute, share = TOLERANCES[kind]
-        worse = abs(worse) if kind == "received" else worse
-        if worse > absolute + share * old[name] and kind not in intended:
-            found[name] = f"{new[name]:.0f}; with the last release {old[name]:.0f}"
-    return found
+        if (abs(now - was) if kind in _IN_BOTH_DIRECTIONS else now - was) > absolute + share * was:
+            found.append(Difference(name, now > was, f"{now:.3g}; with the last release {was:.3g}"))
+    return [one for one in found if not _is_intended(one, to_text(steps[: one.line]))]
+
+
+def _contrast(now: str, was: str) -> str:
+    """Show two long results where they begin to differ."""
+    first = next(n for n in range(len(now) + 1) if now[n : n + 1] != was[n : n + 1])
+    return "; with the last release ".join(text[max(0, first - 90) :][:200] for text in (now, was))
+
+
+def _is_intended(difference: Difference, story: str) -> bool:
+    return any(
+        re.match(one.measurement, difference.name) and re.search(one.in_story, story)
+        for one in INTENDED
+    )

@@ -20,10 +20,8 @@ VERBS = {
     "look": "Admin.topics Admin.groups Admin.settings Admin.members Admin.lag Admin.health"
     " Admin.health_of_all Admin.offsets Admin.message Reader.queues Reader.min_offset"
     " Reader.max_offset Reader.read",
+    "call": "Producer.send_oneway Admin.stuck_keys Admin.skip_key Admin.create_user"
+    " Admin.update_user Admin.delete_user Admin.users Admin.set_rules Admin.delete_rules"
+    " Admin.rules",
 }
-REASONS = {
-    "it may lose its message, so no rule can judge it": "Producer.send_oneway",
-    "users are settings of a cluster, which stories share": "Admin.create_user Admin.update_user"
-    " Admin.delete_user Admin.users Admin.set_rules Admin.delete_rules Admin.rules",
-    "no handler of a story hangs with its key": "Admin.stuck_keys Admin.skip_key",
-}
+REASONS: dict[str, str] = {}

@@ -3,7 +3,7 @@
 from random import Random
 from typing import TypeVar
 
-from .story import DELAYS_S, DEPLOYMENTS, KEYED, KINDS, TRANSACTIONS, WITH_HANDLER, Step, Story
+from .story import DELAYS_S, FAULTS, KEYED, KINDS, TRANSACTIONS, WITH_HANDLER, Step, Story
 
 T = TypeVar("T")
 
@@ -17,22 +17,24 @@ _OTHERS = (
 )  # fmt: skip
 # They wait for all sends, or are sends. Traffic runs across each other step.
 _WITHOUT_TRAFFIC = ("send", "drain", "close", "replay", "recreate", "reset", "delete", "redeliver")
-_FAULT_SHARE = 0.2
 _MAX_DRAWS = 100
 
 
-def generate(seed: int) -> list[Step]:
+def write_story(random: Random, start: Step, fault: Step | None) -> list[Step]:
     """Return a story in which the members start, work and stop, once or twice."""
-    writer = _Writer(Random(seed))
-    random, story = writer.random, writer.story
-    for verb, most in ("topic", 2), ("group", 3):
+    writer = _Writer(random, story := Story([start]))
+    for verb, most in ("topic", 2), ("group", 4):
         for _ in range(random.randint(most - 1, most)):
             writer.add({verb: 1})
     verbs = _USUAL | dict.fromkeys(random.sample(_OTHERS, 3), 2)
-    has_fault = random.random() < _FAULT_SHARE
-    for _ in range(random.randint(1, 2)):
+    phases = random.randint(1, 2)
+    # The fault comes at the end of the first phase, or after its members have gone.
+    is_fault_late = phases > 1 and random.choice((True, False))
+    for phase in range(phases):
         for name in list(story.members):
             writer.take(Step("crash", name)) or writer.take(Step("stop", name))
+        if fault and phase and is_fault_late:
+            writer.take(fault)
         for _ in range(random.randint(1, 3)):
             writer.add(_BETWEEN)
         writer.add({"send": 1})
@@ -40,22 +42,23 @@ def generate(seed: int) -> list[Step]:
             writer.add({"join": 1})
         for _ in range(random.randint(2, 4)):
             writer.add(verbs)
-        if has_fault:
-            has_fault = not writer.add({"restart": 1, "kill": 1})
+        if fault and not (phase or is_fault_late):
+            writer.take(fault)
     return story.steps
 
 
 class _Writer:
-    def __init__(self, random: Random) -> None:
-        self.random = random
-        self.story = Story([Step("start", random.choices(DEPLOYMENTS, (3, 3, 1, 2))[0])])
+    def __init__(self, random: Random, story: Story) -> None:
+        self.random, self.story = random, story
+        # Each trouble is frequent in some stories, where it can meet many kinds of members.
+        self._fates = "ok", random.choice(("ok", "bad", "down"))
 
-    def add(self, verbs: dict[str, int]) -> bool:
+    def add(self, verbs: dict[str, int]) -> None:
         for _ in range(_MAX_DRAWS):
             (verb,) = self.random.choices(list(verbs), list(verbs.values()))
             # Several draws, so that a verb with many rules keeps its weight.
             if any(self.take(self._draw(verb)) for _ in range(20)):
-                return True
+                return
         raise AssertionError(f"no step of {verbs} can follow {self.story.steps}")
 
     def take(self, step: Step) -> bool:
@@ -63,6 +66,8 @@ class _Writer:
         story = self.story
         if not story.allows(step):
             return False
+        if step.verb in FAULTS:
+            story.add(Step("meet"))
         is_series = step.verb == story.steps[-1].verb in {"join", "stop"}
         if step.verb not in (*_WITHOUT_TRAFFIC, "topic", "group") and not is_series:
             group = story.groups.get(step.group or step.name)
@@ -128,10 +133,6 @@ class _Writer:
                 return Step(verb, pick(*story.groups))
             case "outage":
                 return Step(verb, pick("error", "Pause"), seconds=3)
-            case "restart":
-                return Step(verb, pick("leader", "leader", "follower", "namesrv", "proxy"))
-            case "kill":
-                return Step(verb, pick("leader", "leader", "follower"), seconds=pick(1, 1, 15))
             case _:
                 return Step(verb, seconds=pick(1, 6) if verb == "pause" else 0)
 
@@ -140,6 +141,7 @@ class _Writer:
         kind = pick(*KINDS["none"], *WITH_HANDLER * 3)
         groups = [g for g in self.story.groups if not self.story.workers(g)] or self.story.groups
         runs = kind in WITH_HANDLER
+        batch = pick(0, 0, 10, 50) if runs else 0
         return Step(
             "join",
             name,
@@ -148,8 +150,8 @@ class _Writer:
             handler=pick(
                 "quick", "slow", "failing", *(("early", "early", "long") if runs else ("idle",))
             ),
-            batch=pick(0, 0, 0, 10, 50) if runs else 0,
-            concurrency=pick(20, 20, 1) if runs else 20,
+            batch=batch,
+            concurrency=pick(20, 1 if batch else 20, 1) if runs else 20,
             threads=runs and self._one_in(4),
             process=runs and self._one_in(4),
         )
@@ -160,8 +162,11 @@ class _Writer:
             via, fate = pick(*KEYED * 4, "delay", "transaction", "grpc"), "ok"
         else:
             via = pick(*KEYED * 3, *DELAYS_S, *TRANSACTIONS, "queue", "grpc")
-            fate = pick("ok", "ok", "ok", "ok", "bad", "down")
-        count = pick(1, 300) if fate == "down" else 16 if seconds else pick(1, 8, 40, 100)
+            fate = pick(*self._fates)
+            via = pick("many", "batch") if fate == "down" else via
+        # More than that would delay a batch worker beyond the model's bound.
+        most = 1 if any(step.count > 100 for step in self.story.steps) else 300
+        count = most if fate == "down" else 16 if seconds else pick(1, 8, 40, 100)
         return Step(
             "send",
             topic,
@@ -170,7 +175,7 @@ class _Writer:
             count=1 if via == "slow" else count,
             producers=1 if seconds or fate != "ok" else pick(1, 2, 3),
             tag=pick("a", "a", "a", "b", "b", "c"),
-            keyed=via in KEYED and not self._one_in(3),
+            keyed=fate == "down" or (via in KEYED and not self._one_in(3)),
             keys=pick(1, 8, 8),
             equal=self._one_in(5),
             seconds=seconds,

@@ -8,10 +8,12 @@ import os
 import sys
 from typing import Any
 
-os.getpid = lambda: 1  # as in a container
+sys.path.insert(0, os.environ["GRPC_PYTHON"])
+if __name__ == "__main__":
+    os.getpid = lambda: 1  # as in a container
 
-import rocketmq  # noqa: E402
-from rocketmq.v5.util.misc import Misc  # noqa: E402
+import rocketmq
+from rocketmq.v5.util.misc import Misc
 
 # The client would look up the route to a public address.
 Misc.get_local_ip = staticmethod(lambda: "127.0.0.1")
@@ -50,5 +52,6 @@ def consume(group: str, topics: str, tags: str) -> None:
     consumer.shutdown()
 
 
-(send if sys.argv[1] == "send" else consume)(*sys.argv[2:])
-os._exit(0)
+if __name__ == "__main__":
+    (send if sys.argv[1] == "send" else consume)(*sys.argv[2:])
+    os._exit(0)

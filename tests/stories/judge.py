@@ -3,35 +3,31 @@
 import asyncio
 import json
 import os
+import signal
+import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from typing import NoReturn
+from typing import Any, NoReturn
 
-from ledgermq import Admin, MessageQueue, Reader
+from ledgermq import Admin, MessageQueue
 
 from .model import Model, Outcome, Violation
-from .programs import TIMEOUT_S, StepError, is_of_others, mqadmin, own
+from .programs import StepError, is_of_others, mqadmin, own, read_queues
 
 # After the last wanted message, repeats get this long to arrive.
 SETTLE_S = 2
 
 
-def finish(*violations: Violation, **measurements: float) -> NoReturn:
-    print(json.dumps(Outcome([*violations], measurements)), flush=True)
-    os._exit(0)  # handlers may still run in threads
+def finish(*violations: Violation, **measurements: float | str) -> NoReturn:
+    print(json.dumps(Outcome([*violations], measurements)), file=sys.__stdout__, flush=True)
+    os.killpg(os.getpid(), signal.SIGKILL)  # also its programs, and handlers in threads
+    raise SystemExit
 
 
 async def _read(offsets: dict[MessageQueue, range]) -> Counter[str]:
     """Count the bodies in some queues."""
-    bodies = Counter[str]()
-    async with Reader(timeout=TIMEOUT_S) as reader:
-        for queue, wanted in offsets.items():
-            offset = wanted.start
-            while offset in wanted and (found := await reader.read(queue, offset)).messages:
-                bodies.update(message.body.decode() for message in found.messages)
-                offset = found.next_offset
-    return bodies
+    return Counter(message.body.decode() for message in await read_queues(offsets))
 
 
 class Judge:
@@ -45,7 +41,7 @@ class Judge:
         self._model, self._story, self._admin = model, model.story, admin
         self.sending: list[asyncio.Task[None]] = []
         self.old_letters = defaultdict[str, Counter[str]](Counter)
-        self.measurements: dict[str, float] = dict.fromkeys(("refusals", "delay"), 0)
+        self.measurements: dict[str, Any] = dict.fromkeys(("refusals", "delay"), 0)
 
     async def drain(self) -> None:
         """Wait for all sends, and until the running members have handled their messages."""

@@ -2,13 +2,11 @@
 
 import asyncio
 import json
-import os
 import sys
 import time
 import zlib
 from collections import Counter
 from collections.abc import Callable
-from contextlib import closing
 from datetime import UTC, datetime
 from typing import Any
 
@@ -16,7 +14,7 @@ import ledgermq
 from ledgermq import MessageExt, sync
 
 from .model import Model
-from .programs import TIMEOUT_S, StepError, own, program
+from .programs import TIMEOUT_S, StepError, java_member, own, program
 from .story import JAVA, KEYS, WITH_HANDLER, Step
 
 _SLOW_S = 0.1
@@ -151,11 +149,8 @@ class Member:
         step, group = self._step, self._group
         names = own(group.name), ",".join(map(own, group.topics.split(","))), group.tags
         if step.kind in JAVA:
-            lines, jvm = await asyncio.open_connection("127.0.0.1", os.environ["JVM_PORT"])
-            words = os.environ["NAMESRV_ADDR"], *names, step.kind, group.order, group.start
-            with closing(jvm):
-                jvm.write(f"{';'.join(words)}\n".encode())
-                await self._follow(lines, jvm.write_eof)
+            async with java_member(*names, step.kind, group.order, group.start) as member:
+                await self._follow(*member)
             return
         worker = "worker", step.kind, json.dumps(self._arguments())
         async with program(*worker if step.process else ("grpc", "consume", *names)) as process:

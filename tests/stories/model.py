@@ -34,6 +34,9 @@ _BEFORE_S, _AFTER_S = 15, 35
 _CLOCK_S = 0.1
 
 
+Measurements = dict[str, float | str]
+
+
 class Violation(NamedTuple):
     rule: str
     text: str
@@ -43,7 +46,7 @@ class Outcome(NamedTuple):
     """The violations of a story; if it has none, the measurements of `comparison.py`."""
 
     violations: list[Violation]
-    measurements: dict[str, float]
+    measurements: Measurements
 
 
 @dataclass

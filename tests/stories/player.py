@@ -23,8 +23,9 @@ from .judge import SETTLE_S, Judge, finish
 from .members import Member, subscription
 from .model import Event, Model, Progress, Violation
 from .producers import open_producer, produce
-from .programs import TIMEOUT_S, StepError, expect, ledgermq, mqadmin, own
-from .story import JAVA, KEYS, POLLING, RAFT_DEPLOYMENTS, Step, parse
+from .programs import TIMEOUT_S, StepError, expect, ledgermq, meet, mqadmin, once_in_round, own
+from .scripts.calls import Script
+from .story import FAULTS, JAVA, KEYS, POLLING, RAFT_DEPLOYMENTS, Step, parse
 
 _STEP_S = 180
 
@@ -39,10 +40,15 @@ class Player:
         # The database of the transactions.
         self._rows: set[str] = set()
         self._before_replay = Progress()
+        self._script_calls = Script(admin, self._cluster[1], self._judge.measurements)
 
     async def play(self, steps: list[Step]) -> None:
         for step in steps:
+            if step.verb in (*FAULTS, "meet"):
+                await meet(step.verb in FAULTS)
             assert await self._take(step), f"no correct program takes the step `{step}` here"
+        if not self._story.topics:
+            finish(**self._judge.measurements)
         # At the end, nothing is down, and each consumer group has only members that read retries.
         polling = [m.name for m in self._story.members.values() if m.kind in POLLING]
         for step in Step("drain"), Step("heal"), *(Step("stop", name) for name in polling):
@@ -88,6 +94,9 @@ class Player:
         return asyncio.create_task(watch())
 
     # --- programs -----------------------------------------------------------------------------
+
+    async def call(self, step: Step) -> None:
+        await self._script_calls.take(step, len(self._story.steps))
 
     async def join(self, step: Step) -> None:
         group, progress = self._story.groups[step.group], self._model.progress[step.group]
@@ -358,16 +367,23 @@ class Player:
                 expect("the group's presence", group in await admin.groups(), True)
                 expect("the group's report", group in await admin.health_of_all(), True)
 
+    async def meet(self, _: Step) -> None:
+        """All stories of the round are here, so its fault follows their next steps closely."""
+
     async def restart(self, step: Step) -> None:
-        await ledgermq("restart", (await self._find(step.name))[0])
+        await once_in_round(f"fault{len(self._model.took(*FAULTS))}", lambda: self._fault(step))
 
     async def kill(self, step: Step) -> None:
         """Kill a node while requests are in flight, and start it again after `seconds`."""
+        await self.restart(step)
+
+    async def _fault(self, step: Step) -> None:
         node, pid = await self._find(step.name)
-        os.kill(pid, signal.SIGSTOP)
-        await asyncio.sleep(0.3)
-        os.kill(pid, signal.SIGKILL)
-        await asyncio.sleep(step.seconds)
+        if step.verb == "kill":
+            os.kill(pid, signal.SIGSTOP)
+            await asyncio.sleep(0.3)
+            os.kill(pid, signal.SIGKILL)
+            await asyncio.sleep(step.seconds)
         await ledgermq("restart", node)
 
     async def _find(self, role: str) -> tuple[str, int]:

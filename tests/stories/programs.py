@@ -1,14 +1,21 @@
 """The names of a story in its cluster, and the other processes that it starts."""
 
 import asyncio
+import fcntl
+import io
 import os
 import re
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing, redirect_stdout
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 from typing import Any
+
+import click
+
+from ledgermq import MessageExt, MessageQueue, Reader
+from ledgermq.admin.mqadmin import cli
 
 TIMEOUT_S = 30
 
@@ -33,12 +40,30 @@ def is_of_others(text: str) -> bool:
     return bool(stories) and str(os.getpid()) not in stories
 
 
+async def meet(number: int) -> None:
+    """Wait until each story of the round has come to this meeting, or has ended.
+
+    Each starts with a shared lock of one file for each meeting.
+    """
+    for ticket in os.environ["TICKETS"].split()[: number + 1]:
+        for operation in fcntl.LOCK_UN, fcntl.LOCK_EX, fcntl.LOCK_UN:
+            await asyncio.to_thread(fcntl.flock, int(ticket), operation)
+
+
+async def once_in_round(name: str, work: Callable[[], Awaitable[object]]) -> None:
+    """The first story does the work, and the others wait for its end."""
+    with Path(os.environ["STORE_ROOT"], name).open("a") as file:  # noqa: ASYNC230
+        await asyncio.to_thread(fcntl.flock, file, fcntl.LOCK_EX)
+        if not file.seek(0, os.SEEK_END):
+            print("begun", file=file, flush=True)
+            await work()
+
+
 @asynccontextmanager
 async def program(name: str, *arguments: str) -> AsyncIterator[Any]:
     """Run `grpc_program.py` or `worker_program.py`."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", str(Path(__file__).with_name(f"{name}_program.py")), *arguments),
-        env=os.environ | ({"PYTHONPATH": os.environ["GRPC_PYTHON"]} if name == "grpc" else {}),
         stdin=PIPE,
         stdout=PIPE,
     )
@@ -50,19 +75,49 @@ async def program(name: str, *arguments: str) -> AsyncIterator[Any]:
         await process.wait()
 
 
-async def _command(module: str, *arguments: object) -> str:
-    """Run the `main` of a module; raise `StepError` with its output if it fails."""
-    argv = sys.executable, "-c", f"from {module} import main; exit(main())", *map(str, arguments)
+@asynccontextmanager
+async def java_member(
+    *words: object,
+) -> AsyncIterator[tuple[asyncio.StreamReader, Callable[[], None]]]:
+    """Start a consumer in `Members.java`; yield its lines, and the function that stops it."""
+    lines, jvm = await asyncio.open_connection("127.0.0.1", os.environ["JVM_PORT"])
+    with closing(jvm):
+        jvm.write(f"{';'.join(map(str, (os.environ['NAMESRV_ADDR'], *words)))}\n".encode())
+        yield lines, jvm.write_eof
+
+
+async def read_queues(offsets: dict[MessageQueue, range]) -> list[MessageExt]:
+    messages: list[MessageExt] = []
+    async with Reader(timeout=TIMEOUT_S) as reader:
+        for queue, wanted in sorted(offsets.items()):
+            offset = wanted.start
+            while offset in wanted and (found := await reader.read(queue, offset)).messages:
+                messages += found.messages
+                offset = found.next_offset
+    return messages
+
+
+async def mqadmin(*arguments: object) -> str:
+    """Run one command at a time, in a thread: a process would spend most of its time on imports."""
+
+    def run() -> object:
+        try:
+            return cli.main([*map(str, arguments)], "mqadmin", standalone_mode=False)
+        except SystemExit as e:
+            return e.code
+        except click.ClickException as e:
+            raise StepError(" ".join(e.format_message().split())) from e
+
+    with redirect_stdout(io.StringIO()) as output:
+        if await asyncio.to_thread(run):
+            raise StepError(" ".join(output.getvalue().split()))
+    return output.getvalue()
+
+
+async def ledgermq(*arguments: str) -> str:
+    argv = sys.executable, "-m", "ledgermq", *arguments
     process = await asyncio.create_subprocess_exec(*argv, stdout=PIPE, stderr=STDOUT)
     output = (await process.communicate())[0].decode()
     if process.returncode:
         raise StepError(" ".join(output.split()))
     return output
-
-
-async def mqadmin(*arguments: object) -> str:
-    return await _command("ledgermq.admin.mqadmin", *arguments)
-
-
-async def ledgermq(*arguments: object) -> str:
-    return await _command("ledgermq.local.cli", *arguments)

@@ -1,5 +1,6 @@
 """Plays stories with the client and the servers of one commit."""
 
+import fcntl
 import json
 import os
 import signal
@@ -10,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from shutil import copytree
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, mkdtemp
 
 from ledgermq.local.ports import release_block, reserve_block
 from tests.interop import jvm
@@ -21,18 +22,20 @@ from tests.support.cluster import ROOT
 from tests.support.releases import ReleaseLauncher
 
 from .model import Outcome, Violation
-from .story import FAULTS, Step, to_text
+from .rounds import Round
+from .story import Step, to_text
 
 # The commit's own `ledgermq` comes first, and then today's tests.
 _PLAYER = f"""
-import ledgermq, runpy, sys
+import gc, ledgermq, runpy, sys
+gc.set_threshold(50_000)
 sys.path.insert(0, {str(ROOT)!r})
 runpy.run_module("tests.stories.player", run_name="__main__")
 """
 _PORTS = {"NAMESRV_PORT": 0, "BROKER_PORT": 3, "DLEDGER_PORT": 80, "PROXY_PORT": 90}
 # Small files, and a tenth of the time after which `doctor` reports a consumer group.
 _CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500\nenablePropertyFilter=true"
-_STORY_S = 600
+_STORY_S = 900
 
 
 @contextmanager
@@ -51,12 +54,9 @@ def java_members() -> Iterator[str]:
                 process.kill()
 
 
-class Stage(ExitStack):
-    """Stories without faults share one cluster of each deployment, until the stage closes."""
-
+class Stage:
     def __init__(self, commit: str | None, jvm_port: str) -> None:
         """Without a commit, it runs the checkout."""
-        super().__init__()
         self._env = os.environ | {
             "PYTHONPATH": ReleaseLauncher(commit).import_path if commit else str(ROOT),
             "GRPC_PYTHON": str(python_package(PYTHON, with_dependencies=True)),
@@ -64,31 +64,37 @@ class Stage(ExitStack):
             "EXTRA_CONF": _CONF,
         }
         self._env.pop("PYTHONDONTWRITEBYTECODE", None)
-        self._shared: dict[str, dict[str, str]] = {}
-        self._lock = threading.Lock()
         self._interrupted = threading.Event()
 
     def interrupt(self) -> None:
         """Make running and later calls of `play` raise `InterruptedError`."""
         self._interrupted.set()
 
-    def play(self, steps: list[Step], logs: Path | None = None) -> Outcome:
-        """Play a story, from any thread; if it fails, the folder `logs` gets all logs."""
-        deployment = steps[0].name
-        with ExitStack() as stack:
-            if any(step.verb in FAULTS for step in steps):
-                env = stack.enter_context(self._cluster(deployment))
-            else:
-                with self._lock:
-                    if deployment not in self._shared:
-                        self._shared[deployment] = self.enter_context(self._cluster(deployment))
-                env = self._shared[deployment]
-            home = Path(stack.enter_context(TemporaryDirectory()))
-            found = _run_player(steps, env, home, self._interrupted)
-            if found.violations and logs:
-                copytree(home, logs, dirs_exist_ok=True)
-                copytree(Path(env["STORE_ROOT"], "logs"), logs / "servers", dirs_exist_ok=True)
-        return found
+    def play(self, stories: Round, logs: Path | None = None) -> dict[str, Outcome]:
+        """Play a round in a new cluster; `logs` gets a folder for each story that fails."""
+        if not stories:
+            return {}
+        (deployment,) = {steps[0].name for steps in stories.values()}
+        with self._cluster(deployment) as env, ExitStack() as stack:
+            store, players = Path(env["STORE_ROOT"]), {}
+            homes = {name: Path(mkdtemp(dir=store.parent)) for name in stories}
+            with _tickets(store):  # until all have theirs
+                for name, steps in stories.items():
+                    players[name] = stack.enter_context(_player(steps, env, homes[name]))
+                    self._sleep(0.5)
+            for _ in range(_STORY_S):
+                if any(player.poll() is None for player in players.values()):
+                    self._sleep(1)
+            outcomes = {name: _outcome(home) for name, home in homes.items()}
+            for name, outcome in outcomes.items():
+                if outcome.violations and logs:
+                    copytree(homes[name], logs / name, dirs_exist_ok=True)
+                    copytree(store / "logs", logs / name / "servers", dirs_exist_ok=True)
+        return outcomes
+
+    def _sleep(self, seconds: float) -> None:
+        if self._interrupted.wait(seconds):
+            raise InterruptedError
 
     @contextmanager
     def _cluster(self, deployment: str) -> Iterator[dict[str, str]]:
@@ -105,24 +111,45 @@ class Stage(ExitStack):
             yield env
 
 
-def _run_player(
-    steps: list[Step], env: dict[str, str], home: Path, interrupted: threading.Event
-) -> Outcome:
-    log, verdict = home / "player.log", home / "verdict.json"
-    with log.open("w") as errors, verdict.open("w") as output:
-        argv, env = [sys.executable, "-c", _PLAYER, to_text(steps)], env | {"HOME": str(home)}
+@contextmanager
+def _tickets(store: Path) -> Iterator[list[int]]:
+    """Yield open files that delay the two meetings of a round; see `programs.meet`."""
+    with (store / "meeting0").open("a") as first, (store / "meeting1").open("a") as second:
+        for file in first, second:
+            fcntl.flock(file, fcntl.LOCK_SH)
+        yield [first.fileno(), second.fileno()]
+
+
+@contextmanager
+def _player(
+    steps: list[Step], env: dict[str, str], home: Path
+) -> Iterator[subprocess.Popen[bytes]]:
+    with (
+        (home / "player.log").open("w") as errors,
+        (home / "verdict.json").open("w") as output,
+        _tickets(Path(env["STORE_ROOT"])) as tickets,
+    ):
         player = subprocess.Popen(
-            argv, env=env, cwd=home, stdout=output, stderr=errors, process_group=0
+            [sys.executable, "-c", _PLAYER, to_text(steps)],
+            env=env
+            | {"HOME": str(home), "PYTHONHASHSEED": "0", "TICKETS": " ".join(map(str, tickets))},
+            cwd=home,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=errors,
+            pass_fds=tickets,
+            process_group=0,
         )
-    for _ in range(_STORY_S):
-        if interrupted.wait(1) or player.poll() is not None:
-            break
-    with suppress(ProcessLookupError):
-        os.killpg(player.pid, signal.SIGKILL)  # also its gRPC programs
-    player.wait()
-    if interrupted.is_set():
-        raise InterruptedError
-    if not (text := verdict.read_text()):
-        return Outcome([Violation("no verdict", log.read_text()[-500:])], {})
+    try:
+        yield player
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(player.pid, signal.SIGKILL)  # also its programs
+        player.wait()
+
+
+def _outcome(home: Path) -> Outcome:
+    if not (text := (home / "verdict.json").read_text()):
+        return Outcome([Violation("no verdict", (home / "player.log").read_text()[-500:])], {})
     violations, measurements = json.loads(text)
     return Outcome([Violation(*fields) for fields in violations], measurements)

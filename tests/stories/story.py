@@ -11,7 +11,7 @@ from msgspec.structs import replace
 RAFT_DEPLOYMENTS = ("dledger", "two-groups")
 DEPLOYMENTS = (*RAFT_DEPLOYMENTS, "single", "2m-noslave")
 KEYS = tuple(f"k{n}" for n in range(8))
-# The steps that need a cluster of their own.
+# The steps that concern all stories in a cluster.
 FAULTS = ("restart", "kill")
 JAVA = ("java", "javapull")
 # The kinds of members that the manual offers for each order of a consumer group.
@@ -66,16 +66,21 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     keyed: bool = False
     equal: bool = False
     seconds: int = 0
+    # A call of a script. Later calls name its time by the label.
+    label: int = 0
+    arguments: str = "{}"
 
     @classmethod
     def parse(cls, line: str) -> "Step":
-        verb, name, *options = line.split()
+        words, brace, arguments = line.partition("{")
+        verb, name, *options = words.split()
         fields = dict(option.split("=") for option in options)
+        fields |= {"arguments": brace + arguments} if brace else {}
         return msgspec.convert({"verb": verb, "name": name, **fields}, cls, strict=False)
 
     def __str__(self) -> str:
         options = (f"{k}={v}" for k, v in msgspec.to_builtins(self).items() if k not in _POSITIONAL)
-        return " ".join((self.verb, self.name, *options))
+        return " ".join((self.verb, self.name, *options, *{self.arguments} - {"{}"}))
 
     @property
     def is_held(self) -> bool:
@@ -89,7 +94,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
         return self.reads(send.name) and bool({"*", send.tag} & {*self.tags.split("||")})
 
 
-_POSITIONAL = ("verb", "name")
+_POSITIONAL = ("verb", "name", "arguments")
 
 
 def parse(text: str) -> list[Step]:
@@ -172,7 +177,7 @@ class Story:
                 return has_raft or step.name != "follower"
             case "heal":
                 return self._is_down()
-            case "drain" | "pause" | "ask" | "look" | "outage":
+            case "drain" | "pause" | "ask" | "look" | "outage" | "call" | "meet":
                 return True
             case _:
                 group = self.groups.get(step.name)

@@ -3,7 +3,11 @@
 import inspect
 import re
 from collections import Counter
+from collections.abc import Iterator
+from itertools import repeat
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -11,12 +15,14 @@ import ledgermq
 from tests.support.cluster import ROOT
 
 from . import coverage, exceptions
-from .comparison import INTENDED, differences
-from .generator import generate
-from .model import Event, Model, Progress, Sent
+from .comparison import INTENDED, Difference, differences
+from .model import Event, Measurements, Model, Outcome, Progress, Sent
 from .player import Player
+from .rounds import ROUND_SIZE, Round, generate, to_rounds
+from .scripts.calls import Script
+from .search import Search
 from .shrinking import shrink_story
-from .story import DEPLOYMENTS, FAULTS, KINDS, Story, parse, to_text
+from .story import DEPLOYMENTS, KINDS, Story, parse, to_text
 
 STORY = """start dledger
 topic T
@@ -27,15 +33,23 @@ send T tag=b
 """
 
 
-def test_seeds_give_correct_and_varied_stories_of_which_most_have_no_fault() -> None:
-    stories = [generate(seed) for seed in range(300)]
+def test_seeds_give_correct_and_varied_stories() -> None:
+    stories = [generate(seed) for seed in range(420)]
     assert stories[7] == generate(7)
     assert all(Story(parse(to_text(story))).steps == story for story in stories)
     assert {story[0].name for story in stories} == {*DEPLOYMENTS}
     steps = [step for story in stories for step in story[1:]]
     assert {step.verb for step in steps} | {"play"} == {n for n in vars(Player) if n[0] != "_"}
     assert {step.kind for step in steps if step.verb == "join"} == {*KINDS["none"]}
-    assert sum(step.verb in FAULTS for step in steps) < len(stories) / 3
+    calls = {step.name for step in steps if step.verb == "call"}
+    assert calls | {"take"} == {name for name in vars(Script) if name[0] != "_"}
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_the_stories_of_a_round_share_their_deployment_and_faults(number: int) -> None:
+    stories = {str(n): generate(number * ROUND_SIZE + n) for n in range(ROUND_SIZE)}
+    calm = {"calm": stories["0"][:2]}
+    assert to_rounds(stories | calm) == [stories, calm]
 
 
 def test_found_stories_are_correct_programs() -> None:
@@ -115,16 +129,59 @@ def test_each_public_method_has_a_verb_or_a_reason() -> None:
     called, excused = (" ".join(t.values()).split() for t in (coverage.VERBS, coverage.REASONS))
     assert sorted(called + excused) == sorted(public)
     assert coverage.VERBS.keys() <= vars(Player).keys()
-    modules = "player", "judge", "members", "producers", "worker_program"
-    source = "".join(Path(__file__).with_name(f"{name}.py").read_text() for name in modules)
+    files = (path for path in Path(__file__).parent.rglob("*.py") if path.stem != "coverage")
+    source = "".join(path.read_text("utf-8") for path in files)
     assert [n for n in called if not re.search(rf'(\.|call\("){n.split(".")[1]}\b', source)] == []
 
 
 def test_only_differences_beyond_the_tolerances_count_unless_they_are_intended() -> None:
-    old = {"delay": 2, "received of g": 100, "repeats of g": 90, "refusals": 0}
-    new = {"delay": 30, "received of g": 60, "repeats of g": 0, "refusals": 1}
-    assert [*differences(parse(STORY), new, old)] == ["delay", "received of g", "refusals"]
+    old: Measurements = {"delay": 2, "received of g": 100, "repeats of g": 90, "refusals": 0}
+    new: Measurements = {"delay": 30, "received of g": 60, "repeats of g": 0, "refusals": 1}
+    assert [one.name for one in differences(parse(STORY), new, old)] == [
+        "delay",
+        "received of g",
+        "refusals",
+    ]
     assert not differences(parse(STORY), old | {"delay": 12}, old)
     assert not differences(parse(f"{STORY}outage error"), old | {"delay": 30}, old)
     changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
     assert [one for one in INTENDED if one.changelog not in changelog] == []
+
+
+def test_a_script_differs_up_to_its_first_different_result() -> None:
+    names = (
+        "pause of line 2, retry",
+        "duration of line 2, work",
+        "result of line 3, lag",
+        "result of line 4, lag",
+    )
+
+    def compare(*values: float | str) -> list[Difference]:
+        new, old = (Measurements(zip(names, one, strict=True)) for one in (values, was))
+        return differences(parse(STORY), new, old)
+
+    was: tuple[float | str, ...] = 2, 9, "7", "7"
+    assert not compare(2.5, 1, "7", "7")
+    found = compare(1, 9, "70", "0")
+    assert [(one.line, one.text) for one in found] == [
+        (2, "1; with the last release 2"),
+        (3, "70; with the last release 7"),
+    ]
+    assert compare(0.9, 9, "8", "7") == found
+    assert compare(3, 9, "7", "7")[0] not in found
+
+
+@pytest.mark.parametrize(("results", "counts"), [("bbbb", True), ("babb", False), ("bbba", False)])
+def test_a_difference_counts_if_it_repeats_three_times(
+    tmp_path: Path, results: str, counts: bool
+) -> None:
+    def stage(values: Iterator[str]) -> Any:
+        def play(stories: Round, _logs: object = None) -> dict[str, Outcome]:
+            return {name: Outcome([], {"result of line 2, x": next(values)}) for name in stories}
+
+        return SimpleNamespace(play=play)
+
+    search = Search(stage(iter(results)), stage(repeat("a")), tmp_path)
+    search.play({"s": (steps := generate(0))}, is_compared=False)
+    assert search.different == ["s"] * counts
+    assert [parse(path.read_text("utf-8")) for path in tmp_path.iterdir()] == [steps[:2]] * counts

@@ -1,6 +1,7 @@
-"""A worker that a story can kill: `CLASS ARGUMENTS`, with the consumer's arguments as JSON.
+"""A worker that a story can kill: `CLASS ARGUMENTS NUMBER...`; the arguments are JSON.
 
 It prints an empty line after its start, and the body of each handled message. SIGTERM stops it.
+In a script, it prints their numbers, and hangs at those in the command.
 """
 
 import asyncio
@@ -12,8 +13,11 @@ import ledgermq
 
 
 async def handle(message: ledgermq.MessageExt) -> None:
-    await asyncio.sleep(0.2)  # so that a kill finds messages in hand
-    os.write(1, message.body + b"\n")
+    name, hanging = message.body.decode().partition(",")[0].lstrip("["), sys.argv[3:]
+    await asyncio.sleep(
+        3600 if name in hanging else 0 if hanging else 0.2
+    )  # a kill finds some in hand
+    os.write(1, f"{name}\n".encode())
 
 
 async def main(kind: str, arguments: str) -> None:
@@ -23,4 +27,4 @@ async def main(kind: str, arguments: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    asyncio.run(main(*sys.argv[1:3]))

@@ -1,0 +1,92 @@
+"""Plays rounds, compares them with the last release, and reports each failed story."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+from .comparison import Difference, differences
+from .model import Outcome, Violation
+from .rounds import Round
+from .shrinking import shrink_story
+from .stage import Stage
+from .story import Step, to_text
+
+_REPEATS = range(3)
+
+
+class Failure(NamedTuple):
+    name: str
+    steps: list[Step]
+    violations: list[Violation]
+
+
+class Search:
+    """Its methods may run in several threads at once."""
+
+    def __init__(self, tested: Stage, released: Stage, out: Path) -> None:
+        self._tested, self._released, self._out = tested, released, out
+        self.played: list[str] = []
+        self.compared: list[str] = []
+        self.different: list[str] = []
+        self.failures: list[Failure] = []
+
+    def play(self, stories: Round, *, is_compared: bool) -> None:
+        compared = {n: s for n, s in stories.items() if is_compared or s[1].verb == "call"}
+        new, old = self._play_both(stories, compared, self._out)
+        self.played += stories
+        suspects = {}
+        for name, steps in stories.items():
+            violations, measurements = new[name]
+            if violations:
+                self.failures.append(failure := Failure(name, steps, violations))
+                self._report(failure, "not compared with the last release yet")
+            elif measurements and name in old and old[name].measurements:
+                self.compared.append(name)
+                if found := differences(steps, measurements, old[name].measurements):
+                    print(f"{name} is played again: {found[-1].name}: {found[-1].text}", flush=True)
+                    suspects[name] = found
+        self._confirm({n: stories[n][: found[-1].line] for n, found in suspects.items()}, suspects)
+
+    def _play_both(
+        self, tested: Round, released: Round, logs: Path | None = None
+    ) -> tuple[dict[str, Outcome], dict[str, Outcome]]:
+        """Both releases play at once, so under the same load."""
+        with ThreadPoolExecutor(1) as pool:
+            old = pool.submit(self._released.play, released)
+            return self._tested.play(tested, logs), old.result()
+
+    def _confirm(self, stories: Round, suspects: dict[str, list[Difference]]) -> None:
+        copies = {f"{name} {n}": steps for name, steps in stories.items() for n in _REPEATS}
+        new, old = self._play_both(copies, copies)
+        for copy, steps in copies.items():
+            name = copy.rpartition(" ")[0]
+            again = differences(steps, new[copy].measurements, old[copy].measurements)
+            suspects[name] = [one for one in suspects[name] if one in again]
+        suspects = {name: found for name, found in suspects.items() if found}
+        self.different += suspects
+        for name, found in suspects.items():
+            notes = [Violation(f"{one.name} differs", one.text) for one in found]
+            verdict = (
+                f"REGRESSION: a difference from the last release repeats {len(_REPEATS)} times"
+            )
+            self._report(Failure(name, stories[name], notes), verdict)
+
+    def shrink(self, failure: Failure, end_s: float) -> None:
+        def fails(steps: list[Step]) -> bool:
+            found = self._tested.play({"": steps} if time.monotonic() < end_s else {}).values()
+            return any(failure.violations[0].rule in dict(one.violations) for one in found)
+
+        steps = shrink_story(failure.steps, fails)
+        verdict = f"REGRESSION: the last release passes {len(_REPEATS)} times"
+        for _ in _REPEATS:
+            if found := self._released.play({"": steps})[""].violations:
+                verdict = f"the last release fails too: {found[0].rule}"
+                break
+        self._report(Failure(f"{failure.name}-shrunk", steps, failure.violations), verdict)
+
+    def _report(self, failure: Failure, verdict: str) -> None:
+        found = (f"{rule}: {' '.join(text.split())}" for rule, text in failure.violations)
+        text = "".join(f"# {note}\n" for note in (verdict, *found)) + to_text(failure.steps)
+        (path := self._out / f"{failure.name}.story").write_text(text, "utf-8")
+        print(f"{path}\n{text}", flush=True)
