@@ -36,6 +36,7 @@ _PORTS = {"NAMESRV_PORT": 0, "BROKER_PORT": 3, "DLEDGER_PORT": 80, "PROXY_PORT":
 # Small files, and a tenth of the time after which `doctor` reports a consumer group.
 _CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500\nenablePropertyFilter=true"
 _STORY_S = 900
+_NICE = 5
 
 
 @contextmanager
@@ -138,8 +139,12 @@ def _player(
             stdout=output,
             stderr=errors,
             pass_fds=tickets,
-            process_group=0,
+            start_new_session=True,
         )
+    # One server has many players, so under overload they must wait, not the server.
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, player.pid, _NICE)
+        Path(f"/proc/{player.pid}/autogroup").write_text(str(_NICE))  # Linux weighs sessions
     try:
         yield player
     finally:
