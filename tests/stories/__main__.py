@@ -39,7 +39,7 @@ def _generated(seeds: Iterator[int], without: str) -> Iterator[Round]:
 @click.option("--last", default=RELEASES[-1], help="The commit of the last release.")
 @click.option("--compare-every", default=3, help="Compare every Nth round, and all scripts.")
 @click.option("--without", default="^$", help="Omit the generated steps that match this pattern.")
-@click.option("--jobs", default=3, help=f"Rounds at a time; each has {ROUND_SIZE} stories.")
+@click.option("--jobs", default=2, help=f"Rounds at a time; each has {ROUND_SIZE} stories.")
 @click.option("--shrink-minutes", default=10.0, help="Then shrink the failures for this long.")
 @click.option("--out", default="build/stories", type=Path, help="For failed stories and logs.")
 def main(

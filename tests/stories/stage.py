@@ -36,7 +36,7 @@ _PORTS = {"NAMESRV_PORT": 0, "BROKER_PORT": 3, "DLEDGER_PORT": 80, "PROXY_PORT":
 # Small files, and a tenth of the time after which `doctor` reports a consumer group.
 _CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500\nenablePropertyFilter=true"
 _STORY_S = 900
-_NICE = 5
+_NICE = 8
 
 
 @contextmanager
@@ -47,7 +47,9 @@ def java_members() -> Iterator[str]:
         flags += "-Drocketmq.client.rebalance.waitInterval=2000", "-Drocketmq.client.logLevel=OFF"
         classes = jvm.class_path(DEFAULT_VERSION, "rocketmq-client")
         argv = "java", *flags, "-cp", classes, str(Path(__file__).with_name("Members.java"))
-        with subprocess.Popen(argv, env=jvm.environment(), stdout=subprocess.PIPE) as process:
+        with subprocess.Popen(
+            argv, env=jvm.environment(), stdout=subprocess.PIPE, start_new_session=True
+        ) as process:
             assert process.stdout is not None
             try:
                 yield str(int(process.stdout.readline()))

@@ -27,7 +27,7 @@ WITH_HANDLER = ("Consumer", "SimpleConsumer")
 # Ways to send: those that take a key, transactions, delays, and those that are cancelled.
 KEYED = ("send", "many", "batch", "blocking")
 TRANSACTIONS = ("transaction", "slow", "checked", "rollback", "timed")
-DELAYS_S = {"delay": 2, "at": 3, "level": 5, "recall": 4, "timed": 3}
+DELAYS_S = {"delay": 2, "at": 3, "level": 5, "recall": 8, "timed": 3}
 CANCELLED = ("rollback", "recall")
 
 
