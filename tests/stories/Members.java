@@ -57,6 +57,7 @@ public final class Members {
     private static void configure(ClientConfig client, String nameServer) {
         client.setNamesrvAddr(nameServer);
         client.setInstanceName(UUID.randomUUID().toString());
+        client.setMqClientApiTimeout(30000);
         client.setPollNameServerInterval(3000);
     }
 

@@ -107,7 +107,7 @@ class Member:
 
     async def _handle(self, got: Any) -> None:
         self._calls = number = self._calls + 1
-        await asyncio.sleep(_SLOW_S * (self._step.handler == "slow"))
+        await asyncio.sleep(self._work_s())
         if self._step.handler == "long" and number == _LONG_WORK[0]:
             await asyncio.wait([asyncio.create_task(self.stopping.wait())], timeout=_LEASE_S + 3)
         self._finish(got)
@@ -117,8 +117,14 @@ class Member:
                 await self.stopping.wait()
 
     def _handle_blocking(self, got: MessageExt | list[MessageExt]) -> None:
-        time.sleep(_SLOW_S * (self._step.handler == "slow"))
+        self._calls += 1
+        time.sleep(self._work_s())
         self._finish(got)
+
+    def _work_s(self) -> float:
+        """A slow handler becomes quick at last, because its whole round waits for it."""
+        at_once = self._step.concurrency if self._step.kind in WITH_HANDLER else 1
+        return _SLOW_S * (self._step.handler == "slow" and self._calls < 100 * at_once)
 
     def _finish(self, got: MessageExt | list[MessageExt]) -> None:
         """A failing handler fails for a fifth of the bodies: once, or up to three times."""

@@ -115,8 +115,11 @@ async def mqadmin(*arguments: object) -> str:
 
 
 async def ledgermq(*arguments: str) -> str:
+    """The whole round waits for this command, so it leaves the player's low priority."""
     argv = sys.executable, "-m", "ledgermq", *arguments
-    process = await asyncio.create_subprocess_exec(*argv, stdout=PIPE, stderr=STDOUT)
+    process = await asyncio.create_subprocess_exec(
+        *argv, stdout=PIPE, stderr=STDOUT, start_new_session=True
+    )
     output = (await process.communicate())[0].decode()
     if process.returncode:
         raise StepError(" ".join(output.split()))

@@ -36,7 +36,7 @@ _PORTS = {"NAMESRV_PORT": 0, "BROKER_PORT": 3, "DLEDGER_PORT": 80, "PROXY_PORT":
 # Small files, and a tenth of the time after which `doctor` reports a consumer group.
 _CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500\nenablePropertyFilter=true"
 _STORY_S = 900
-_NICE = 8
+_NICE = 5
 
 
 @contextmanager

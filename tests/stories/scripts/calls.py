@@ -44,6 +44,7 @@ class Script:
         if step.name == "work" or step.name not in (*_FEEDING, *_READING):
             for name in [name for name in self._workers if group in {name, None}]:
                 await self._workers.pop(name).stop()
+                await asyncio.sleep(0.5)  # for the messages that it has returned
                 await self._add_lag(name, "before")
         await asyncio.sleep(0.01)
         out.begins_s[step.label] = begin_s = time.time()

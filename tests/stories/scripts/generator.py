@@ -110,7 +110,7 @@ class _Writer:
         for via in "send", "recall", "commit":
             options = self._destination("T1", via) | {"delay": ACROSS_FAULT_S}
             self.call("send", topic="T1", via=via, numbers=self._numbers(1), **options)
-        self.steps += Step("restart", "proxy"), fault
+        self.steps += fault, Step("restart", "proxy")
         self.work("g2", [])
         self.call("arrive", topic="T1")
         self.call("topic", topic="T1")

@@ -47,6 +47,7 @@ class OtherWorker:
         if kind == "grpc":
             stop = await call_grpc("push", self, options)
             stack.push_async_callback(asyncio.to_thread, stop)
+            self._busy_s = time.monotonic() + _QUIET_S  # it has no queues yet
             return
         if kind == "java":
             ((topic, tags), *_), order = options["topics"].items(), options.get("ordered", "none")
