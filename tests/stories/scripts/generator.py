@@ -92,7 +92,7 @@ class _Writer:
             self._pick(self._move, self._move, self._change)(group)
         self._consume(group)
         for _ in range(self._pick(1, 2, 3)):
-            self._pick(self._look, self._look, self._feed, self._change, self._move)(group)
+            self._pick(self._look, self._feed, self._change, self._move)(group)
 
     def add_fault(self, fault: Step) -> None:
         """Leases, retries, delays, recalls and some workers must last through the fault."""
@@ -115,7 +115,8 @@ class _Writer:
         self.call("arrive", topic="T1")
         self.call("topic", topic="T1")
         self.call("group", group="g1")
-        self._look("g1")
+        for look in self._read, self._letters, self._query:
+            look("g1")
         self._send()
 
     def _numbers(self, count: int) -> list[int]:
@@ -337,41 +338,43 @@ class _Writer:
     # --- the operator -------------------------------------------------------------------------
 
     def _look(self, group: str) -> None:
+        self._pick(self._read, self._letters, self._query, self._health, self._aside)(group)
+
+    def _read(self, _group: str) -> None:
         pick, topic = self._pick, self._pick(*self._queues)
-        match self.random.randrange(10):
-            case 0 | 1:
-                filters = [{}, {"tags": pick(*_TAGS)}, *({"sql": self._sql()} for _ in range(8))]
-                reads = [
-                    {"offset": pick(0, 0, 0, 0.5, 1), **f, **self._some(3, max=(1, 5, 100))}
-                    for f in filters
-                ]
-                self.call("read", topic=topic, threads=self._one_in(3), reads=reads)
-            case 2:
-                self.call("offsets", topic=topic, moments=[self._place() for _ in range(5)])
-            case 3 | 4:
-                self.call(
-                    "letters", group=group, **self._some(2, since=self._time(), before=self._time())
-                )
-            case 5:
-                self._health(group)
-            case 6 if self._one_in(2):
-                self.call(
-                    "request",
-                    size=pick(1, 9000),
-                    producer=self._producer(),
-                    **self._some(2, key="k"),
-                )
-            case 6:
-                self.call("user", changes=[self._user_change() for _ in range(6)])
-            case _:
-                span = pick("", f"-b {self._time('ms')}", f"-e {self._time('ms')}")
-                words = pick(
-                    f"queryMsgByKey -k {pick('order1', 'id2', 'id5')} -m 999 {span}",
-                    f"queryMsgByUniqueKey -i id:{self.random.randrange(self._count)}",
-                    f"printMsg -s {pick('*', 'a||b', 'Aa')} {span}",
-                    "topicStatus",
-                )
-                self.call("query", words=f"{words} -t {topic}")
+        filters = [{}, {"tags": pick(*_TAGS)}, *({"sql": self._sql()} for _ in range(8))]
+        reads = [
+            {"offset": pick(0, 0, 0, 0.5, 1), **f, **self._some(3, max=(1, 5, 100))}
+            for f in filters
+        ]
+        self.call("read", topic=topic, threads=self._one_in(3), reads=reads)
+        self.call("offsets", topic=topic, moments=[self._place() for _ in range(3)])
+
+    def _letters(self, group: str) -> None:
+        self.call("letters", group=group, **self._some(2, since=self._time(), before=self._time()))
+
+    def _query(self, _group: str) -> None:
+        pick = self._pick
+        span = pick("", f"-b {self._time('ms')}", f"-e {self._time('ms')}")
+        words = pick(
+            f"queryMsgByKey -k {pick('order1', 'id2', 'id5')} -m 999 {span}",
+            f"queryMsgByUniqueKey -i id:{self.random.randrange(self._count)}",
+            f"printMsg -s {pick('*', 'a||b', 'Aa')} {span}",
+            "topicStatus",
+        )
+        self.call("query", words=f"{words} -t {pick(*self._queues)}")
+
+    def _aside(self, _group: str) -> None:
+        """These calls do not depend on the script's topics."""
+        if self._one_in(2):
+            self.call(
+                "request",
+                size=self._pick(1, 9000),
+                producer=self._producer(),
+                **self._some(2, key="k"),
+            )
+        else:
+            self.call("user", changes=[self._user_change() for _ in range(6)])
 
     def _health(self, group: str) -> None:
         """The offsets of a filter move only when a held request ends, so at no fixed time."""
