@@ -71,12 +71,13 @@ def main(
             search.play(stories, is_compared=number % compare_every == 0)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the clusters stop
-    with java_members() as port, ThreadPoolExecutor(jobs) as pool:
+    with java_members() as port, ThreadPoolExecutor(2 * jobs) as pool:
         tested, released = Stage(commit, port), Stage(last, port)
         search = Search(tested, released, out)
         failures, different = search.failures, search.different
         try:
             list(pool.map(play_rounds, range(jobs)))
+            list(pool.map(search.confirm, search.suspects()))  # these rounds are smaller
             end_s = time.monotonic() + 60 * shrink_minutes
             list(
                 pool.map(lambda one: search.shrink(one, end_s), failures if shrink_minutes else ())

@@ -1,18 +1,20 @@
 """Plays rounds, compares them with the last release, and reports each failed story."""
 
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 from .comparison import Difference, differences
 from .model import Outcome, Violation
-from .rounds import Round
+from .rounds import Round, to_rounds
 from .shrinking import shrink_story
 from .stage import Stage
 from .story import Step, to_text
 
 _REPEATS = range(3)
+_SUSPECTS_IN_ROUND = 3
 
 
 class Failure(NamedTuple):
@@ -30,12 +32,13 @@ class Search:
         self.compared: list[str] = []
         self.different: list[str] = []
         self.failures: list[Failure] = []
+        self._suspects: Round = {}
+        self._differences: dict[str, list[Difference]] = {}
 
     def play(self, stories: Round, *, is_compared: bool) -> None:
         compared = {n: s for n, s in stories.items() if is_compared or s[1].verb == "call"}
         new, old = self._play_both(stories, compared, self._out)
         self.played += stories
-        suspects = {}
         for name, steps in stories.items():
             violations, measurements = new[name]
             if violations:
@@ -44,9 +47,18 @@ class Search:
             elif measurements and name in old and old[name].measurements:
                 self.compared.append(name)
                 if found := differences(steps, measurements, old[name].measurements):
-                    print(f"{name} is played again: {found[-1].name}: {found[-1].text}", flush=True)
-                    suspects[name] = found
-        self._confirm({n: stories[n][: found[-1].line] for n, found in suspects.items()}, suspects)
+                    print(
+                        f"{name} will be played again: {found[-1].name}: {found[-1].text}",
+                        flush=True,
+                    )
+                    self._suspects[name], self._differences[name] = steps, found
+
+    def suspects(self) -> Iterator[Round]:
+        """Yield the stories that have differed once, each cut after its difference."""
+        for stories in to_rounds(self._suspects):
+            cut = [(n, steps[: self._differences[n][-1].line]) for n, steps in stories.items()]
+            for at in range(0, len(cut), _SUSPECTS_IN_ROUND):
+                yield dict(cut[at : at + _SUSPECTS_IN_ROUND])
 
     def _play_both(
         self, tested: Round, released: Round, logs: Path | None = None
@@ -56,7 +68,8 @@ class Search:
             old = pool.submit(self._released.play, released)
             return self._tested.play(tested, logs), old.result()
 
-    def _confirm(self, stories: Round, suspects: dict[str, list[Difference]]) -> None:
+    def confirm(self, stories: Round) -> None:
+        suspects = {name: self._differences[name] for name in stories}
         copies = {f"{name} {n}": steps for name, steps in stories.items() for n in _REPEATS}
         new, old = self._play_both(copies, copies)
         for copy, steps in copies.items():

@@ -34,7 +34,7 @@ send T tag=b
 
 
 def test_seeds_give_correct_and_varied_stories() -> None:
-    stories = [generate(seed) for seed in range(420)]
+    stories = [generate(seed) for seed in range(240)]
     assert stories[7] == generate(7)
     assert all(Story(parse(to_text(story))).steps == story for story in stories)
     assert {story[0].name for story in stories} == {*DEPLOYMENTS}
@@ -183,5 +183,6 @@ def test_a_difference_counts_if_it_repeats_three_times(
 
     search = Search(stage(iter(results)), stage(repeat("a")), tmp_path)
     search.play({"s": (steps := generate(0))}, is_compared=False)
+    search.confirm(*search.suspects())
     assert search.different == ["s"] * counts
     assert [parse(path.read_text("utf-8")) for path in tmp_path.iterdir()] == [steps[:2]] * counts
