@@ -74,7 +74,10 @@ class Search:
         new, old = self._play_both(copies, copies)
         for copy, steps in copies.items():
             name = copy.rpartition(" ")[0]
-            again = differences(steps, new[copy].measurements, old[copy].measurements)
+            # Only these, so that an earlier difference by chance hides none.
+            names = {one.name for one in suspects[name]}
+            measured = {n: value for n, value in new[copy].measurements.items() if n in names}
+            again = differences(steps, measured, old[copy].measurements)
             suspects[name] = [one for one in suspects[name] if one in again]
         suspects = {name: found for name, found in suspects.items() if found}
         self.different += suspects

@@ -175,13 +175,16 @@ def test_a_script_differs_up_to_its_first_different_result() -> None:
 def test_a_difference_counts_if_it_repeats_three_times(
     tmp_path: Path, results: str, counts: bool
 ) -> None:
-    def stage(values: Iterator[str]) -> Any:
+    def stage(values: Iterator[Measurements]) -> Any:
         def play(stories: Round, _logs: object = None) -> dict[str, Outcome]:
-            return {name: Outcome([], {"result of line 2, x": next(values)}) for name in stories}
+            return {name: Outcome([], next(values)) for name in stories}
 
         return SimpleNamespace(play=play)
 
-    search = Search(stage(iter(results)), stage(repeat("a")), tmp_path)
+    def run(earlier: str, result: str) -> Measurements:
+        return {"result of line 2, earlier": earlier, "result of line 2, x": result}
+
+    search = Search(stage(map(run, "aaca", results)), stage(repeat(run("a", "a"))), tmp_path)
     search.play({"s": (steps := generate(0))}, is_compared=False)
     search.confirm(*search.suspects())
     assert search.different == ["s"] * counts
