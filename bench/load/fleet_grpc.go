@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 )
 
@@ -29,6 +30,7 @@ type grpcFleet struct {
 	*fleet
 	endpoints []byte
 	senders   []*channel
+	batch     atomic.Uint64 // the size of a receive, from the settings of the server
 }
 
 func grpcEndpoints(address string) []byte {
@@ -69,7 +71,11 @@ func (g *grpcFleet) connect(number int, kind uint64, topics [][]byte, group, rol
 		}
 		g.repeat(c, 30*time.Second, "QueryRoute", request)
 	}
-	c.wait("Telemetry", grpcSettings(kind, g.endpoints, role))
+	for _, command := range c.wait("Telemetry", grpcSettings(kind, g.endpoints, role)) {
+		if _, size := protoFind(protoField(protoField(command, 2), 6), 4); size > 0 {
+			g.batch.Store(size)
+		}
+	}
 	g.repeat(c, 10*time.Second, "Heartbeat", slices.Concat(group, protoNumber(2, kind)))
 	return c, nil
 }
@@ -158,7 +164,7 @@ func (g *grpcFleet) consume(number int) error {
 	for _, id := range g.queueIDs() {
 		queue := protoParts(2, protoBytes(1, topic), protoNumber(2, uint64(id)), protoNumber(3, 4),
 			protoParts(4, protoText(1, g.leader.name), protoBytes(3, g.endpoints)))
-		fixed := slices.Concat(protoBytes(1, group), queue, protoBytes(3, all), protoNumber(4, uint64(g.o.pullBatch)), protoNumber(6, 1))
+		fixed := slices.Concat(protoBytes(1, group), queue, protoBytes(3, all), protoNumber(4, max(g.batch.Load(), uint64(g.o.pullBatch))), protoNumber(6, 1))
 		var receive func(waitS int)
 		receive = func(waitS int) {
 			request := slices.Concat(fixed, protoBytes(7, protoNumber(1, uint64(waitS))), protoText(8, uuid()))

@@ -20,7 +20,7 @@ _START_TIMEOUT_S = 30.0
 @contextmanager
 def mqproxy(folder: Path, checkout: Path) -> Iterator[ours.RemotingPeer]:
     """Run ledgermq's."""
-    with _group(folder, checkout) as peer:
+    with compiled_group(folder, checkout) as peer:
         proxy = peer.cluster.add_proxy()
         peer.proxy_address, peer.proxy_pid = proxy.address, proxy.pid
         yield peer
@@ -36,7 +36,7 @@ def fetch_java() -> None:
 def java(folder: Path, brokers: ours.RemotingPeer | None = None) -> Iterator[ours.RemotingPeer]:
     """Run RocketMQ's, with a heap of 384 MiB."""
     with (
-        brokers or _group(folder) as peer,
+        brokers or compiled_group(folder) as peer,
         java_proxy(peer.cluster, folder / "java-proxy", jvm.MODULE_FLAGS) as proxy,
     ):
         peer.proxy_address, peer.proxy_pid = proxy
@@ -47,7 +47,7 @@ def java(folder: Path, brokers: ours.RemotingPeer | None = None) -> Iterator[our
 def floor(folder: Path) -> Iterator[ours.RemotingPeer]:
     """Run `proxy_floor.py`."""
     processes, port, log = Processes("proxy floor"), reserve_port(), folder / "proxy.log"
-    with _group(folder) as peer:
+    with compiled_group(folder) as peer:
         argv = python("bench.peers.proxy_floor", str(port), peer.leader_address())
         processes.start("proxy", argv, log, os.environ | {"PYTHONPATH": str(ROOT)})
         processes.wait_until(lambda: listens(port), _START_TIMEOUT_S)
@@ -58,5 +58,6 @@ def floor(folder: Path) -> Iterator[ours.RemotingPeer]:
             processes.close(sys.exception())
 
 
-def _group(folder: Path, checkout: Path = ROOT) -> ours.RemotingPeer:
+def compiled_group(folder: Path, checkout: Path = ROOT) -> ours.RemotingPeer:
+    """Return a broker group without a proxy."""
     return ours.group(folder, launcher=ours.InstalledLauncher(checkout, pure=False))

@@ -9,6 +9,7 @@ from ledgermq.remoting.bodies.group import (
 )
 from ledgermq.remoting.names import MAX_LITE_NAME_CHARS
 
+from .clients.prefetch import BACKLOG_BATCH, FULL_BATCH
 from .config import ProxyConfig
 from .schema import pb, set_ms
 
@@ -52,6 +53,9 @@ def consumer_settings(
         subscription.fifo, subscription.lite_subscription_quota = True, group.lite_quota
         subscription.max_lite_topic_size = MAX_LITE_NAME_CHARS
     subscription.receive_batch_size = config.grpc_client_consumer_long_polling_batch_size
+    is_unordered = requested.client_type == PUSH and not group.consume_message_orderly
+    if is_unordered and subscription.receive_batch_size == FULL_BATCH:
+        subscription.receive_batch_size = BACKLOG_BATCH
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
     set_ms(subscription.long_polling_timeout, wait_ms)
     policy.max_attempts = max_attempts(group)

@@ -215,7 +215,8 @@ class ProxyConfig(UserKeys, OnePortConfig):
     )  # fmt: skip
     grpc_client_consumer_long_polling_batch_size: int = key(
         "grpcClientConsumerLongPollingBatchSize", v.exactly(1, 32), 32,
-        "Maximum number of messages of a receive",
+        "Maximum number of messages of a receive. With 32, a fast, unordered push consumer gets up"
+        " to 128 from a backlog",
     )  # fmt: skip
 
     @property

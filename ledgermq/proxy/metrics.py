@@ -12,10 +12,11 @@ _DIRECTIONS: Final = {"SendMessage": "in", "ReceiveMessage": "out"}
 
 
 class CallCounts:
-    """Counts the calls since the start."""
+    """Counts the calls since the start; `batched` has those that the batched path has ended."""
 
     def __init__(self) -> None:
         self._calls: defaultdict[tuple[str, int], int] = defaultdict(int)
+        self.batched: defaultdict[str, int] = defaultdict(int)
         self._messages = dict.fromkeys(_DIRECTIONS, 0)
         self._seconds: defaultdict[str, float] = defaultdict(float)
 
@@ -45,6 +46,11 @@ class CallCounts:
             "ledgermq_proxy_call_seconds_total",
             "Time that completed calls took, long polls included",
             [({"call": call}, seconds) for call, seconds in self._seconds.items()],
+        )
+        figures.counter(
+            "ledgermq_proxy_batched_calls_total",
+            "Sends and acks that took the faster, batched path",
+            [({"call": call}, n) for call, n in self.batched.items()],
         )
         for call, direction in _DIRECTIONS.items():
             name = f"ledgermq_proxy_messages_{direction}_total"

@@ -7,6 +7,7 @@ A step is a line `NAME,as=LABEL,topic=T,key=value,…`:
   the client commits when it is asked. Each message has its body as tag and key, and its number;
   `pause` is the time between them, in seconds. Python has the kind priority too: body `a:p3` has 3.
   A transaction with the body `slow` takes 6 s, and its check rolls it back meanwhile.
+  Java has the kind flood too, with 128 sends in flight.
 - `consume`: a push consumer of a `group`, with a `tag` or an `sql` filter, whose listener takes
   `pause` seconds. With `name`, a lite push consumer of that name; the kind lite sends to n0, n1 …
 - `receive`: a simple consumer of a `group`; Python's asks for `batch` messages at a time.

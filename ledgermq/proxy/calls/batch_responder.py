@@ -29,6 +29,7 @@ class BatchResponder(Struct):
         calls = len(responses)
         seconds = (perf_counter() - self.start_s) * calls
         self.counts.record(self.name, _OK, messages, seconds, calls)
+        self.counts.batched[self.name] += calls
         self.batch.finish(responses)
 
     def continue_alone(self, at: int, handle: Callable[[Responder], None]) -> None:

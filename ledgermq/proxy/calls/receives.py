@@ -12,14 +12,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ledgermq.base import budget
-from ledgermq.base.clock import wall_ms
+from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused, InvalidArgument
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.client_settings import LITE_PUSH, LITE_SIMPLE, max_attempts
 from ledgermq.proxy.clients.arrivals import set_arrived
 from ledgermq.proxy.clients.consumer import Consumer
-from ledgermq.proxy.clients.prefetch import limit_response, may_have_full_share
+from ledgermq.proxy.clients.prefetch import (
+    may_have_full_share,
+    size_response,
+)
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.names import needs_to_consume
 from ledgermq.proxy.popped import Encoded, Popped, Received, Wanted, encode
@@ -104,8 +107,10 @@ def _start(
         _check_kind(client, settings, header.topic)
         client.largest_batch = max(client.largest_batch, request.batch_size)
         header.lmq_per_key = header.max_msg_nums
-    if is_push and (header.order or by_key):
-        limit_response(header, traits, settings)
+    if is_push:
+        size_response(
+            header, traits, settings, min(request.batch_size, client.pace.add(0, mono_ms()))
+        )
     wanted = Wanted(max_attempts(settings), known.wants if known.tags else None)
     receive = _Receive(caller, responder, client, settings, header, request.broker_name, wanted)
     is_for_all = by_key and _covers_all_brokers(client, request, settings)

@@ -27,7 +27,7 @@ from ledgermq.remoting.connection import Connection, HandlerResult
 
 from .client import Client, End, check_topic_count
 from .inherited_leases import InheritedLeases
-from .prefetch import drain_ms
+from .prefetch import Pace, drain_ms
 from .shared import Shared
 from .traits import Traits
 
@@ -54,6 +54,7 @@ class Consumer(Client):
         kind: its client type; 0 while this mqproxy has not seen its settings.
         has_sent_names: a lite consumer has completed a change of its names.
         largest_batch: the most messages that it has asked for in a group by key.
+        pace: how fast it acknowledges.
         is_bulky: the last response to its pops was large, so the next one must delay nobody else.
         created_ms: the time of its first call, in ms since 1970.
         stack_traces: the requests for its thread stacks that wait for a response, by nonce.
@@ -84,6 +85,7 @@ class Consumer(Client):
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
         self.renewal_queue = renewal_queue
         self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
+        self.pace = Pace()
         self.inherited = InheritedLeases(self, config, self.is_alive)
         self._config = config
         self.on_close: set[Callable[[], None]] = set()

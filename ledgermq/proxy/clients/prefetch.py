@@ -15,6 +15,9 @@ from ledgermq.remoting.headers.pop import PopMessageRequest
 from .traits import Traits
 
 FULL_BATCH: Final = 32
+# What a fast, unordered push consumer may receive from a backlog; see `Pace`.
+BACKLOG_BATCH: Final = 128
+_PACE_MS: Final = 100
 # The concurrent receives, for each broker group, of a client that gets single messages.
 _CONCURRENT_RECEIVES: Final = 4
 # The assumed time for a prefetched message: 1 s on one of the default 20 threads.
@@ -22,20 +25,41 @@ _MESSAGE_MS: Final = 50
 _MAX_DRAIN_MS: Final = 300_000
 
 
+class Pace:
+    """Counts a consumer's recent acks. A response beyond a full batch has no more messages.
+
+    So they take it at most `_PACE_MS`, and a slow consumer keeps none from an idle one.
+    """
+
+    def __init__(self) -> None:
+        self._period = self._count = self._last_count = 0
+
+    def add(self, count: int, now_ms: int) -> int:
+        """Count acks; return those of this period or of the last one, whichever has more."""
+        if (period := now_ms // _PACE_MS) != self._period:
+            self._last_count = self._count if period == self._period + 1 else 0
+            self._period, self._count = period, 0
+        self._count += count
+        return max(self._count, self._last_count)
+
+
 def _runs_keys_in_parallel(traits: Traits, group: SubscriptionGroupConfig) -> bool:
     # Only lite consumers are FIFO consumers; see `consumer_settings`.
     return traits.splits_fifo_responses if group.lite_topic else traits.prefetches
 
 
-def limit_response(
-    header: PopMessageRequest, traits: Traits, group: SubscriptionGroupConfig
+def size_response(
+    header: PopMessageRequest, traits: Traits, group: SubscriptionGroupConfig, room: int
 ) -> None:
-    """Limit an ordered pop to the messages that a push consumer handles correctly together."""
+    """Fit a pop to what a push consumer handles correctly together, and has `room` and time for."""
     if group.is_ordered_by_key:
         header.lmq_keys = header.max_msg_nums if _runs_keys_in_parallel(traits, group) else 1
         header.lmq_per_key = header.max_msg_nums = 1
-    elif not traits.waits_for_retries:
-        header.max_msg_nums = 1
+    elif header.order:
+        if not traits.waits_for_retries:
+            header.max_msg_nums = 1
+    elif traits.prefetches and room > header.max_msg_nums == FULL_BATCH:
+        header.lmq_free, header.lmq_ahead = FULL_BATCH, min(room, BACKLOG_BATCH) - FULL_BATCH
 
 
 def assignment_count(traits: Traits, group: SubscriptionGroupConfig, largest_batch: int) -> int:

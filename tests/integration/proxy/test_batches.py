@@ -11,6 +11,7 @@ import pytest
 
 from ledgermq.broker.delivery.popped import too_many_requests
 from ledgermq.proxy.calls import batched_acks, batched_sends
+from ledgermq.proxy.clients import prefetch
 from ledgermq.proxy.http2.running_calls import RunningCalls
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.acl.credentials import Credentials
@@ -174,6 +175,40 @@ async def test_the_acks_of_several_clients_are_one_request(tmp_path):
         await second.wire.close()
         assert [codes(some) for some in acks] == [[OK] * 2, [OK] * 3]
         assert (add.call_count, first.alone, requests.popped.invisible()) == (1, 0, [])
+
+
+@pytest.mark.parametrize(
+    ("field", "value"), [(None, ""), (0, "x"), (1, "1"), (6, "99"), (7, "900")]
+)
+async def test_each_merged_ack_of_a_simple_consumer_has_its_own_result(tmp_path, field, value):
+    """The fields of a receipt: its first offset, its time, its queue and its offset."""
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T")
+        await endpoint.ask("SendMessage", messages=numbered(3))
+        received = await endpoint.receive("T")
+        system = received[1].system_properties
+        words = enumerate(system.receipt_handle.split(" "))
+        system.receipt_handle = " ".join(value if n == field else word for n, word in words)
+        assert [code == OK for code in codes(await client.ack(received))] == [True, not value, True]
+        assert bool(client.alone) == bool(value)
+        popped = (await endpoint.group.leader()).requests.popped
+        assert sum(len(one.note.offsets) for one in popped.invisible()) == bool(value)
+
+
+@pytest.mark.parametrize(("pace_ms", "sizes"), [(10**12, [32, 32, 64, 128]), (1, [32] * 4)])
+async def test_only_a_fast_push_consumer_gets_larger_responses(
+    tmp_path, monkeypatch, pace_ms, sizes
+):
+    monkeypatch.setattr(prefetch, "_PACE_MS", pace_ms)
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T")
+        await endpoint.ask("SendMessage", messages=numbered(260))
+        for size in sizes:
+            received = await endpoint.receive(
+                "T", auto_renew=True, batch_size=128, headers={"x-mq-language": "JAVA"}
+            )
+            assert len(received) == size
+            await client.ack(received)
 
 
 async def test_the_acks_of_a_refused_batch_are_repeated_alone(tmp_path):

@@ -10,6 +10,7 @@ import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import org.apache.rocketmq.client.apis.ClientConfiguration;
 import org.apache.rocketmq.client.apis.ClientConfigurationBuilder;
@@ -44,6 +45,7 @@ public final class GrpcDriver {
     // What is not referred to may be collected.
     private final List<Object> running = new ArrayList<>();
     private final Map<String, Producer> producers = new HashMap<>();
+    private final Semaphore inFlight = new Semaphore(128);
 
     private GrpcDriver(String address, boolean tls) {
         ClientConfigurationBuilder builder = ClientConfiguration.newBuilder()
@@ -207,6 +209,10 @@ public final class GrpcDriver {
                 case "rollback":
                 case "open":
                     transact(producer, message.build(), kind);
+                    continue;
+                case "flood":
+                    inFlight.acquire();
+                    producer.sendAsync(message.build()).whenComplete((sent, error) -> inFlight.release());
                     continue;
                 case "fifo":
                     message.setMessageGroup("é" + i % step.number("groups", 3));
