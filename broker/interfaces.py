@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 from ledgermq.base.errors import PeerError
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.response_codes import NOT_LEADER
@@ -40,8 +42,7 @@ class OutgoingRecord:
     prepared_transaction_offset: int = 0
 
 
-@dataclass(slots=True)
-class AppendResult:
+class AppendResult(Struct, gc=False):
     """The position of a committed message.
 
     Attributes:

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec import structs
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.history import ArchiveSlowError
@@ -71,6 +72,7 @@ class Redelivery:
                 else:
                     writes += self._replace(invisible, copies)
             await asyncio.gather(*writes)
+            await budget.pause()  # ordered leases end without a write
         if problem is not None:
             raise problem
 
@@ -85,6 +87,8 @@ class Redelivery:
         group = topics.find_group(self._node.metadata.groups, handle.queue.group)
         if group is None:
             return copies
+        if len(offsets) > _MAX_BATCH:
+            await budget.pause()
         for offset in offsets:
             if offset in copies:
                 continue

@@ -1,5 +1,6 @@
 """Offsets, units and single messages of queues."""
 
+from ledgermq.base import budget
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
@@ -74,7 +75,7 @@ async def earliest_store_time(
 
 @serves(RequestCode.QUERY_CONSUME_TIME_SPAN)
 async def consume_time_spans(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """For each queue of a topic: its store times, and how far a consumer group is behind."""
     header = ConsumeTimeSpanRequest.of(command)
@@ -84,14 +85,15 @@ async def consume_time_spans(
         raise PeerError(ResponseCode.TOPIC_NOT_EXIST, f"topic[{header.topic}] not exist")
     queue_ids = range(max(topic.read_queue_nums, topic.write_queue_nums))
     spans = [await _time_span(broker, header.group, header.topic, at) for at in queue_ids]
-    return response(
-        ResponseCode.SUCCESS, body=ConsumeTimeSpans(consume_time_span_set=spans).encode()
+    return await connection.answer_parts(
+        ConsumeTimeSpans(consume_time_span_set=spans).encode_parts()
     )
 
 
 async def _time_span(
     broker: RequestContext, group: str, topic: str, queue_id: int
 ) -> QueueTimeSpan:
+    await budget.pause()
     reader = broker.reader
     first, end = await reader.first_offset(topic, queue_id), reader.max_offset(topic, queue_id)
     following = min(max(broker.node.query_offset(group, topic, queue_id) or 0, first), end)

@@ -59,7 +59,7 @@ class Sent:
 
     def number_of(self, key: str) -> int:
         """Return the number of the message with this key, from 0."""
-        if self._numbers is None:
+        if self._numbers is None or key not in self._numbers:  # a large batch grows in steps
             self._numbers = {known: number for number, known in enumerate(self.keys)}
         return self._numbers[key]
 
@@ -164,8 +164,12 @@ class RecentSends:
     def add(self, sent: Sent) -> None:
         """Add messages that were appended."""
         sent.begin_ms = self.rotate()
+        self.add_keys(sent, sent.keys)
+
+    def add_keys(self, sent: Sent, keys: Iterable[str | None]) -> None:
+        """Add some of their keys."""
         young, old = self._young, self._old
-        for key in sent.keys:
+        for key in keys:
             if key and (key in young or key in old):
                 earlier = self.get(key)
                 young[key] = sent if earlier is not None and earlier.is_rejected else None

@@ -1,6 +1,7 @@
 """Encodes the responses to sends, and the property that the broker adds to each message."""
 
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -71,6 +72,11 @@ class SendResponses:
     def message_id(self, physical_offset: int) -> str:
         """The offset message id of a record of this broker."""
         return host_offset_msg_id(self.config.store_host.packed, physical_offset)
+
+    def message_ids(self, physical_offsets: Sequence[int]) -> str:
+        """`message_id` of each, separated by commas."""
+        each = f",{self.config.store_host.packed.hex().upper()}%016X"
+        return (each * len(physical_offsets))[1:] % tuple(physical_offsets)
 
     def recall_handle(self, message: OutgoingRecord) -> str:
         """The handle with which a client recalls a timer message; "" for other messages."""

@@ -1,7 +1,7 @@
 """Checks sends and chooses their queue."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from random import randrange
 
 from ledgermq.base.errors import PeerError, shortened
@@ -16,7 +16,7 @@ from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.headers.send import LayoutChangedResponse, SendMessageRequest
 from ledgermq.remoting.message import decode_properties
-from ledgermq.remoting.message.batch import BatchItem
+from ledgermq.remoting.message.batch import ITEM_FIXED_BYTES
 from ledgermq.remoting.message.priority import PRIORITY, level_of
 from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.names import INTERNAL_TOPIC, PERM_WRITE, RESTORE_GROUP
@@ -56,18 +56,17 @@ def check_message(config: BrokerConfig, sys_flag: int, properties: str) -> None:
     check_properties(properties)
 
 
-def check_batch(config: BrokerConfig, topic: str, items: Sequence[BatchItem]) -> None:
-    """Reject a batch with too many messages: appending them would delay all other clients.
+def check_batch(config: BrokerConfig, topic: str, body_bytes: int, count: int) -> None:
+    """Reject a batch that has at least `count` messages, if their append would take too long.
 
     Source: `MessageExtEncoder` of RocketMQ 5 has the same limit.
     """
-    payload_bytes = sum(len(item.body) + len(item.properties) for item in items)
-    size = payload_bytes + len(items) * (RECORD_FIXED_BYTES + len(topic.encode()))
+    size = body_bytes + count * (RECORD_FIXED_BYTES + len(topic.encode()) - ITEM_FIXED_BYTES)
     most = config.max_message_size + _ENCODING_BYTES
     if size > most:
         raise PeerError(
             ResponseCode.MESSAGE_ILLEGAL,
-            f"the {len(items)} messages of the batch need {size} bytes in the log, more than"
+            f"the messages of the batch need at least {size} bytes in the log, more than"
             f" {most} (maxMessageSize and 64 KiB); send fewer at a time",
         )
 

@@ -6,6 +6,7 @@ node keeps an entry in its queue of pending appends.
 """
 
 from collections.abc import Callable
+from itertools import islice
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
@@ -20,7 +21,7 @@ from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.forwarding import HOP_FIELD, client_address
 from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageRequestV2
-from ledgermq.remoting.message.batch import decode_batch
+from ledgermq.remoting.message.batch import BatchItem, batch_items
 from ledgermq.remoting.message.ids import pack_host
 from ledgermq.remoting.message.properties import PropertyName
 from ledgermq.remoting.message.types import SysFlag
@@ -34,6 +35,9 @@ from .rules import (
     max_deliveries,
     property_value,
 )
+
+# The messages of a batch that are decoded and checked in one step.
+_STEP = 1024
 
 _Sender = Callable[
     [RequestContext, Connection, RemotingCommand, SendMessageRequest, TopicConfig], None
@@ -214,24 +218,28 @@ def _send_many(
     config: TopicConfig,
 ) -> None:
     born_host = pack_host(client_address(connection, command))
-    items = decode_batch(command.body)
-    if not items:
+    items, properties = batch_items(command.body), broker.send_responses.properties
+    sys_flag, count = header.sys_flag & ~SysFlag.TRANSACTION_MASK, 0
+
+    def next_items() -> list[BatchItem]:
+        nonlocal count
+        count += len(some := list(islice(items, _STEP)))
+        check_batch(broker.config, header.topic, len(command.body), count)
+        for item in some:
+            check_batched(item.properties.decode(errors="replace"))
+        return some
+
+    def records(some: list[BatchItem]) -> list[OutgoingRecord]:
+        topic, born_ms = header.topic, header.born_timestamp
+        return [
+            OutgoingRecord(
+                topic, queue_id, body, properties(own), flag, sys_flag, born_ms, born_host
+            )
+            for flag, body, own in some
+        ]
+
+    if not (first := next_items()):
         raise PeerError(ResponseCode.MESSAGE_ILLEGAL, "the batch holds no message")
-    check_batch(broker.config, header.topic, items)
-    for item in items:
-        check_batched(item.properties.decode(errors="replace"))
-    queue_id = choose_queue(broker.config, header, config, items[0].properties)
-    records = [
-        OutgoingRecord(
-            header.topic,
-            queue_id,
-            item.body,
-            broker.send_responses.properties(item.properties),
-            item.flag,
-            header.sys_flag & ~SysFlag.TRANSACTION_MASK,
-            header.born_timestamp,
-            born_host,
-        )
-        for item in items
-    ]
-    broker.appender.append(connection, command, header, queue_id, records)
+    queue_id = choose_queue(broker.config, header, config, first[0].properties)
+    rest = map(records, iter(next_items, [])) if len(first) == _STEP else None
+    broker.appender.append(connection, command, header, queue_id, records(first), rest)

@@ -1,15 +1,16 @@
-"""Sends that wait for the search for their earlier attempts.
+"""Sends that wait for the search for their earlier attempts, and large batches.
 
 Later sends of the same connection wait behind them, or they would overtake.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final, Protocol
 
-from ledgermq.base.errors import LedgerMQError
+from ledgermq.base import budget
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.tasks import Tasks, cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import not_leader
@@ -23,9 +24,10 @@ _MAX_BATCH: Final = 256
 
 
 class WaitingSend(Protocol):
-    """A send of `size` bytes; exactly one of its methods ends the wait."""
+    """A send of `size` bytes; exactly one of its methods ends the wait, after its `steps`."""
 
     size: int
+    steps: Iterable[None]
 
     def append(self) -> None:
         """Store the messages."""
@@ -86,6 +88,12 @@ class WaitingSends:
         for repeat in repeats:
             if not queue:  # the last append has stopped this node
                 return
+            try:
+                for _ in queue[0][0].steps:
+                    await budget.pause()
+            except PeerError as e:
+                self._take(queue).fail(e)
+                continue
             if repeat and (found := await self._search.find(repeat)):
                 self._take(queue).confirm(found)
             else:
