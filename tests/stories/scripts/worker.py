@@ -82,6 +82,8 @@ class Worker(ledgermq.Hooks):
     async def settle(self, ping: Ping) -> None:
         """Wait until it gets nothing more, and report what it has got since the last time."""
         await until_quiet(lambda: self._busy_s, QUIET_S, ping)
+        if self._start_s:  # a first message takes longer
+            await until_quiet(lambda: self._busy_s, QUIET_S, ping)
         done = {lane: got if lane else sorted(got) for lane, got in self._done.items()}
         self.out.add(f"finished by {self.group}", done)
         self.out.add(f"seen by {self.group}", self._seen)
