@@ -21,7 +21,7 @@ from .worker import FOREVER_S, QUIET_S, Worker, lane_of
 
 # They can give running workers messages.
 _FEEDING = ("send", "arrive", "work", "redeliver", "seek", "skip", "subscribe")
-_READING = ("read", "offsets", "letters", "query", "health", "user", "request")
+_READING = ("read", "offsets", "letters", "query", "health", "user", "request", "begin", "end")
 _DELAYS = ("delay", "timedelta", "deliver_at", "delay_level")
 _LEASE_S = 3
 # Keys of mqadmin's JSON whose values differ from run to run.
@@ -36,6 +36,7 @@ class Script:
         self._replayed: set[str] = set()
         # Until the call `arrive`: when the delays across the fault end.
         self._due_s = 0.0
+        self._undecided: list[asyncio.Task[None]] = []
 
     async def take(self, step: Step, line: int) -> None:
         """Make a call, let the workers finish, and read the lag of the other consumer groups."""
@@ -111,6 +112,19 @@ class Script:
                 self._out.add_time("pause", "delivery", waited_ms / 1000)
             found = await self._admin.message(message.offset_msg_id)
             self._out.add("by id", found and self._out.view(found))
+
+    async def begin(self, threads: bool) -> None:
+        """Open a transaction until `end`. It ends at no fixed time, so it has its own topic."""
+        await self._admin.create_topic(topic := own("T9"), queues=1)
+        work = sends.send_undecided(topic, asked := asyncio.Event(), threads=threads)
+        self._undecided.append(asyncio.create_task(work))
+        await asked.wait()
+
+    async def end(self) -> None:
+        await asyncio.gather(*self._undecided)
+        ends = await self._admin.offsets(own("T9"))
+        stored = await read_queues({queue: range(end) for queue, end in ends.items()})
+        self._out.add("stored", [*map(self._out.view, stored)])
 
     async def arrive(self, topic: str) -> None:
         """Wait for the messages whose delay has spanned the fault, and read the whole topic."""

@@ -41,6 +41,7 @@ def write_script(random: Random, start: Step, fault: Step) -> list[Step]:
         writer.work(group, [])
         writer.call("redeliver", group=group, replays=True)
     writer.call("rest")
+    writer.call("end")
     return writer.steps
 
 
@@ -95,7 +96,7 @@ class _Writer:
             self._pick(self._look, self._feed, self._change, self._move)(group)
 
     def add_fault(self, fault: Step) -> None:
-        """Leases, retries, delays, recalls and some workers must last through the fault."""
+        """Leases, retries, delays, transactions and some workers must outlast the fault."""
         self.call("rest")
         self._send("send_many")
         self.work("g1", self._draw_bad("g1"), lasts=True)
@@ -106,6 +107,7 @@ class _Writer:
         if not self.has_grpc and self._type != "LITE" and self._one_in(2):
             self._work_until_killed("g2", self._draw_bad("g2"))
         self.steps.append(Step("meet"))
+        self.call("begin", threads=self._one_in(3))
         self.call("rest", group="g2")
         for via in "send", "recall", "commit":
             options = self._destination("T1", via) | {"delay": ACROSS_FAULT_S}

@@ -12,6 +12,9 @@ import ledgermq
 
 from .transcript import Transcript, client, fields, to_datetime
 
+# Longer than a failover and the time between two checks.
+_UNDECIDED_S = 90
+
 
 class _Trace(ledgermq.Hooks):
     @contextmanager
@@ -66,6 +69,27 @@ async def send(
             out.add("places", [sent and (sent.queue, sent.queue_offset) for sent in results])
         out.add("stats", fields(sender.stats, "sent failed in_flight"))
         await asyncio.sleep(10 * (via in {"checked", "denied"}))
+
+
+async def send_undecided(topic: str, asked: asyncio.Event, *, threads: bool) -> None:
+    """Leave a transaction open. Its first check does not know the outcome, and a later one does."""
+    checks: list[object] = []
+
+    def check(message: object) -> bool | None:
+        checks.append(message)
+        return len(checks) > 1 or None
+
+    async with client(
+        "TransactionProducer", f"shop-{topic}", check=check, threads=threads
+    ) as sender:
+        await _transact(sender, "checked", topic, "[-2]", labels(2))
+        for _ in range(_UNDECIDED_S):
+            await asyncio.sleep(1)
+            if checks:
+                asked.set()
+            if checks[1:]:
+                break
+        await asyncio.sleep(2)
 
 
 async def _send_all(call: Any, topic: str, bodies: dict[int, Any], options: Any) -> Any:
