@@ -8,15 +8,18 @@ import asyncio
 import json
 import os
 import sys
+from itertools import count
 
 import ledgermq
+
+_SLOW_CALLS = 150
+_calls = count()
 
 
 async def handle(message: ledgermq.MessageExt) -> None:
     name, hanging = message.body.decode().partition(",")[0].lstrip("["), sys.argv[3:]
-    await asyncio.sleep(
-        3600 if name in hanging else 0 if hanging else 0.2
-    )  # a kill finds some in hand
+    is_slow = not hanging and next(_calls) < _SLOW_CALLS  # so that a kill finds messages in hand
+    await asyncio.sleep(3600 if name in hanging else 0.2 * is_slow)
     os.write(1, f"{name}\n".encode())
 
 
