@@ -31,7 +31,25 @@ class Intended(NamedTuple):
     changelog: str
 
 
-INTENDED = (Intended("delay", "fate=down|outage", "A batch worker no longer guesses outages"),)
+# A poll of a consumer group that may lack offsets: its first consumer, or one after a deletion.
+_FIRST_POLL = "|".join(
+    rf'(\A|"anew".*\n)((?!call work.*{group}).*\n)*call poll.*{group}' for group in ("g1", "g2")
+)
+_PROGRESS = r"result of line \d+, (lag|finished|seen|received|poll|commit|offsets|output|report)"
+INTENDED = (
+    Intended("delay", "fate=down|outage", "A batch worker no longer guesses outages"),
+    Intended(_PROGRESS, _FIRST_POLL, '"latest" began at an old peek'),
+    Intended(
+        _PROGRESS,
+        r'"Consumer".*(?:stuck|hang).*(g\d).*order[\s\S]*call poll.*\1.*"commit"',
+        "in a replay by `seek` and `commit`",
+    ),
+    Intended(
+        _PROGRESS,
+        r'"(stuck|keep)"[\s\S]*call group.*anew',
+        "with the name of a deleted one got its leased and retried messages twice",
+    ),
+)
 
 
 @dataclass

@@ -148,6 +148,13 @@ def test_only_differences_beyond_the_tolerances_count_unless_they_are_intended()
     assert [one for one in INTENDED if one.changelog not in changelog] == []
 
 
+@pytest.mark.parametrize(("calls", "counts"), [("poll", False), ("work poll", True)])
+def test_an_intended_difference_covers_only_later_progress(calls: str, counts: bool) -> None:
+    steps = parse("start single" + "".join(f'\ncall {c} {{"group": "g1"}}' for c in calls.split()))
+    names = (f"result of line {rest}" for rest in ("3, lag", "3, stored", "1, lag"))
+    assert [bool(differences(steps, {n: "1"}, {n: "0"})) for n in names] == [counts, True, True]
+
+
 def test_a_script_differs_up_to_its_first_different_result() -> None:
     names = (
         "pause of line 2, retry",

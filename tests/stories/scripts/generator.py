@@ -61,6 +61,8 @@ class _Writer:
         )
         self._queues = {name: 4 if self._type == "PRIORITY" else pick(1, 1, 2, 3) for name in names}
         self._count = 0
+        # A gRPC consumer does not show queues, so each key must stay in one.
+        self._same_queues = {"message_group_topics": True} if self.has_grpc else {}
         # The first message that each consumer group has probably not finished, and its bad ones.
         self._next, self._bad = {"g1": 0, "g2": 0}, {"g1": [0], "g2": [0]}
         self._pops = {
@@ -111,7 +113,14 @@ class _Writer:
         self.call("rest", group="g2")
         for via in "send", "recall", "commit":
             options = self._destination("T1", via) | {"delay": ACROSS_FAULT_S}
-            self.call("send", topic="T1", via=via, numbers=self._numbers(1), **options)
+            self.call(
+                "send",
+                topic="T1",
+                via=via,
+                numbers=self._numbers(1),
+                producer=self._same_queues,
+                **options,
+            )
         self.steps += fault, Step("restart", "proxy")
         self.work("g2", [])
         self.call("arrive", topic="T1")
@@ -192,6 +201,7 @@ class _Writer:
         options |= self._some(3, size=(5000, 5000, 140_000) if count < 9 else 5000)
         producer = self._producer() | self._some(4, serializer=True, hooks=True)
         producer |= self._some(10, message_group_topics=True, in_flight=2)
+        producer |= self._same_queues
         numbers = self._numbers(count)
         self.call("send", topic=topic, via=via, numbers=numbers, producer=producer, **options)
 
@@ -440,7 +450,7 @@ class _Writer:
         match self.random.randrange(9):
             case 0:
                 self._create(topic, anew=True)
-            case 1 if self._type == "MIXED":
+            case 1 if self._type == "MIXED" and not self.has_grpc:
                 self._queues[topic] += 1
                 self.call("topic", topic=topic, queues=self._queues[topic])
             case 2:
