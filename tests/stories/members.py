@@ -19,6 +19,7 @@ from .story import JAVA, KEYS, WITH_HANDLER, Step
 
 _SLOW_S = 0.1
 _LEASE_S = 5
+_RECEIVE_FAILURES = 30
 # A handler that acknowledges early then keeps working on these of its messages, by their numbers.
 _LONG_WORK = (3, 10, 25)
 
@@ -132,7 +133,9 @@ class Member:
         bodies = [one.body.decode() for one in (got if isinstance(got, list) else [got])]
         error = self._error(bodies) if self._step.kind in WITH_HANDLER else None
         bad = [b for b in bodies if self._failures[b] < 3 - zlib.crc32(b.encode()) % 15]
-        if error or (bad and self._step.handler == "failing"):
+        # After each failure, `receive` returns all its messages one by one, which takes long.
+        has_recovered = self._step.kind == "receive" and self._failures.total() >= _RECEIVE_FAILURES
+        if error or (bad and self._step.handler == "failing" and not has_recovered):
             self._failures.update(bad)
             progress.failed.update(bodies)
             raise error or ledgermq.Retry
