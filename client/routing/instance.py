@@ -59,6 +59,8 @@ _SILENT_RETRY_S = 0.2
 # Short, so that an unreachable broker does not use up the timeout of a request.
 CONNECT_TIMEOUT_MS = 1000
 _HEARTBEAT_TIMEOUT_MS = 3000
+# A heartbeat that fails sooner was refused; it has not timed out.
+_SLOW_HEARTBEAT_MS = 250
 _UNREGISTER_TIMEOUT_MS = 1000
 # Longer than an Ethernet packet.
 _PADDING = "-" * 2048
@@ -427,10 +429,22 @@ class Instance:
         self._heartbeat_due |= self._heartbeat_targets()
         self._heartbeat_wake.set()
 
-    async def register_at(self, addresses: set[str], timeout_ms: int) -> None:
-        """Send a heartbeat to those of these brokers that have had none, and wait for it."""
-        beats = (self._send_heartbeat(a) for a in addresses - self._heartbeat_sent)
-        await wait_up_to(timeout_ms / 1000, asyncio.gather(*beats))
+    async def register_at(
+        self, addresses: set[str], timeout_ms: int, *, is_patient: bool = False
+    ) -> None:
+        """Send a heartbeat to those of these brokers that have had none, and wait for it.
+
+        `is_patient`: repeat one that a slow broker has not answered, until the timeout.
+        """
+
+        async def register(address: str) -> None:
+            while address not in self._heartbeat_sent:
+                sent_ms = mono_ms()
+                await self._send_heartbeat(address)
+                if not is_patient or mono_ms() - sent_ms < _SLOW_HEARTBEAT_MS:
+                    return
+
+        await wait_up_to(timeout_ms / 1000, asyncio.gather(*map(register, addresses)))
 
     def _heartbeat_targets(self) -> set[str]:
         targets = set(self.routes.stand_ins)
