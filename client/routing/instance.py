@@ -202,6 +202,7 @@ class Instance:
             for topic in self._topics:
                 await self._fetch_route(topic, timeout_ms)
         except BaseException:
+            await self.routes.cancel_requests()
             await self.transport.drop_connections()
             raise
         for topic in sorted(self._topics):

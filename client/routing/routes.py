@@ -282,6 +282,10 @@ class Routes:
                 del self._polls[key]
         return None
 
+    async def cancel_requests(self) -> None:
+        """Cancel the requests of a failed start: one that has not begun would connect again."""
+        await asyncio.gather(*self._fetching.cancel(), return_exceptions=True)
+
     async def close(self) -> None:
         """Cancel all requests and polls; later calls raise `ClientClosed`."""
         self._closed = True
