@@ -174,7 +174,7 @@ lint() {
     # -a looks into what the programs source.
     "$venv/bin/shellcheck" -a fast-try.sh test.sh .ci/run bin/dledger/fast-try.sh bin/mq* \
         bin/runserver.sh bin/runbroker.sh bin/tools.sh bin/namesrv-ctl.sh bin/broker-ctl.sh \
-        tests/drill/boot_host.sh &&
+        tests/drill/boot_host.sh tests/drill/guest/init.sh &&
         tool ruff check . && tool ruff format --check . &&
         "$python" -P -c 'from importlinter.cli import lint_imports_command as main; main()'
 }

@@ -57,6 +57,8 @@ _SPLIT = {
     "tests/drill/test_released_programs.py": 2,
     "tests/interop/test_moving.py": 2,
 }
+# Each test of the emulated machine is a soak job.
+_GUEST = "tests/drill/guest/"
 # Only the mutants need this file; the job sim/fixed has its seeds.
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
 
@@ -127,6 +129,11 @@ def _process_files(tests: Tests) -> Iterator[Job]:
         if not found or path == _WITHOUT_JOB:
             continue
         marks = frozenset(PROCESS_MARKS) & set().union(*marks_of.values())
+        if path.startswith(_GUEST):
+            for number, test in enumerate(found, 1):
+                command = [*pytest, test]
+                yield Job(f"{path}/{number}", command, Load.ALONE, marks=marks, is_soak=True)
+            continue
         load, parts = Load.ALONE if path in _ALONE else Load.WAITS, _SPLIT.get(path, 1)
         sample = samples.get(path, found)
         yield Job(path, [*pytest, *sample], load, marks=marks)

@@ -19,11 +19,13 @@ NAMESPACE, RELEASE = "shop", "mq"
 # Machines and Services are in the hosts' network, so that pods reach them without routes.
 MACHINES = {f"machine-{n}": f"10.77.0.{n + 120}" for n in range(5)}
 SERVICE_RANGE = "10.77.0.128/25"
+_API_SERVICE = "10.77.0.129"
 _VOLUMES = 32
 _TOKEN = "administrator-of-this-test"
 _CONTROLLERS = (
     "statefulset", "deployment", "replicaset", "endpointslice", "disruption", "garbage-collector",
     "serviceaccount", "persistentvolume-binder", "persistentvolumeclaim-protection",
+    "root-ca-certificate-publisher",
 )  # fmt: skip
 
 
@@ -50,10 +52,19 @@ class ControlPlane:
         self._start_api_server(stack)
         client = ("--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false")
         controllers = ",".join(f"{name}-controller" for name in _CONTROLLERS)
-        self._spawn(stack, "kube-controller-manager", *client, f"--controllers={controllers}")
+        self._spawn(
+            stack,
+            "kube-controller-manager",
+            *client,
+            f"--controllers={controllers}",
+            f"--root-ca-file={self.authority.path}",
+        )
         self._spawn(stack, "kube-scheduler", *client)
         self.kubectl("create", "namespace", NAMESPACE)
         self.enforce("restricted")
+        self.add_machines(stack)
+
+    def add_machines(self, _stack):
         self.create(*map(_machine, MACHINES), *map(_volume, range(_VOLUMES)))
 
     def _write_kubeconfig(self):
@@ -67,7 +78,7 @@ class ControlPlane:
         (self.folder / "kubeconfig").write_text(json.dumps(config))
 
     def _start_api_server(self, stack):
-        certificate = self.authority.issue("api", (self.host,))
+        certificate = self.authority.issue("api", (self.host, _API_SERVICE))
         key = certificate.with_suffix(".key")
         (self.folder / "tokens").write_text(f"{_TOKEN},admin,1,system:masters\n")
         etcd = "http://127.0.0.1:2379"
@@ -83,6 +94,7 @@ class ControlPlane:
             f"--service-account-issuer=https://{self.host}:6443",
             f"--service-account-key-file={certificate}",
             f"--service-account-signing-key-file={key}",
+            "--kubelet-preferred-address-types=InternalIP",
             # No kubelet reports that the machines are ready.
             "--disable-admission-plugins=TaintNodesByCondition",
         )  # fmt: skip
