@@ -1,4 +1,5 @@
 #!/bin/bash
+# shellcheck shell=bash
 # Process 1 of the guest. The kernel's command line sets ADDRESS and OUTSIDE. Port 2222 runs the scripts of `Guest.run`.
 [ $$ = 1 ] || exit 2
 # Go's signals and collections are expensive in an emulator.
