@@ -9,12 +9,14 @@ from ledgermq.remoting.bodies.group import (
 )
 from ledgermq.remoting.names import MAX_LITE_NAME_CHARS
 
-from .clients.prefetch import BACKLOG_BATCH, FULL_BATCH
 from .config import ProxyConfig
 from .schema import pb, set_ms
 
 # Client types of consumers.
 PUSH, LITE_PUSH, LITE_SIMPLE = 2, 5, 6
+FULL_BATCH: Final = 32
+# What a fast, unordered push consumer may receive from a backlog; see `prefetch.Pace`.
+BACKLOG_BATCH: Final = 128
 # Defaults of the two retry policies. Source: CustomizedRetryPolicy and ExponentialRetryPolicy of
 # RocketMQ.
 _MINUTES: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 60, 120)

@@ -12,11 +12,9 @@ from typing import Final
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.headers.pop import PopMessageRequest
 
+from ..client_settings import BACKLOG_BATCH, FULL_BATCH
 from .traits import Traits
 
-FULL_BATCH: Final = 32
-# What a fast, unordered push consumer may receive from a backlog; see `Pace`.
-BACKLOG_BATCH: Final = 128
 _PACE_MS: Final = 100
 # The concurrent receives, for each broker group, of a client that gets single messages.
 _CONCURRENT_RECEIVES: Final = 4
