@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from statistics import median_low
 from typing import Final
 
+from ledgermq.proxy.client_settings import BACKLOG_BATCH, FULL_BATCH
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.headers.pop import PopMessageRequest
 
-from ..client_settings import BACKLOG_BATCH, FULL_BATCH
 from .traits import Traits
 
 _PACE_MS: Final = 100
