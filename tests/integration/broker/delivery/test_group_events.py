@@ -8,6 +8,8 @@ import pytest
 from msgspec import structs
 
 from ledgermq import PullConsumer, Retry
+from ledgermq.base.clock import mono_ms
+from ledgermq.broker.delivery import pending_resets
 from ledgermq.broker.state.group_events import (
     Departure,
     GroupDeleted,
@@ -176,6 +178,39 @@ async def test_a_reset_moves_the_next_pull_of_java_members_that_poll(deploy, kin
     held.cancel()
     assert (await deploy.ask(java_pull(1, queue_id=1))).body
     assert await commit() == 2
+
+
+@pytest.mark.parametrize("first", ["pull", "heartbeat"])
+async def test_a_reset_waits_for_java_members_that_a_new_leader_does_not_know(deploy, first):
+    await deploy.send("a a")
+    await deploy.admin.create_group("G")
+    await deploy.admin.reset("G", "T", "earliest")
+    if first == "heartbeat":
+        await deploy.ask(of_java(heartbeat(consume_type="CONSUME_ACTIVELY")))
+    moved = await deploy.ask(java_pull(1))
+    assert (moved.code, moved.ext["nextBeginOffset"]) == (ResponseCode.PULL_OFFSET_MOVED, "0")
+    assert (await deploy.ask(java_pull(1))).body
+
+
+@pytest.mark.parametrize(("offset", "later_ms"), [(0, 0), (1, 41_000)])
+async def test_a_reset_does_not_move_a_java_member_that_starts_after_it(
+    deploy, monkeypatch, offset, later_ms
+):
+    await deploy.send("a a")
+    await deploy.admin.create_group("G")
+    await deploy.admin.reset("G", "T", "earliest")
+    monkeypatch.setattr(pending_resets, "mono_ms", lambda: mono_ms() + later_ms)
+    await deploy.ask(of_java(heartbeat(consume_type="CONSUME_ACTIVELY")))
+    assert (await deploy.ask(java_pull(offset))).body
+
+
+@pytest.mark.parametrize("kind", ["CONSUME_ACTIVELY", "CONSUME_PASSIVELY"])
+async def test_a_reset_moves_no_unknown_member_past_messages(deploy, kind):
+    await deploy.send("a a")
+    await deploy.admin.create_group("G")
+    await deploy.admin.reset("G", "T", "latest")
+    await deploy.ask(of_java(heartbeat(consume_type=kind)))
+    assert (await deploy.ask(java_pull(0))).body
 
 
 @pytest.mark.parametrize("kind", ["pulls", "by key"])
