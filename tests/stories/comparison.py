@@ -1,6 +1,7 @@
 """Compares the measurements of a story that passes with both releases. No I/O."""
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -52,6 +53,12 @@ INTENDED = (
 )
 
 
+def intended_since(old_changelog: str, new_changelog: str) -> list[Intended]:
+    """Return the differences that only the newer of two changelogs announces."""
+    old, new = (" ".join(text.split()) for text in (old_changelog, new_changelog))
+    return [one for one in INTENDED if one.changelog in new and one.changelog not in old]
+
+
 @dataclass
 class Difference:
     """Two runs show the same difference if its `name` and `values` are equal."""
@@ -66,7 +73,9 @@ class Difference:
         return int(found[1]) if found else None
 
 
-def differences(steps: list[Step], new: Measurements, old: Measurements) -> list[Difference]:
+def differences(
+    steps: list[Step], new: Measurements, old: Measurements, intended: Sequence[Intended] = ()
+) -> list[Difference]:
     """Return those up to the first different result, on which all later ones depend."""
     found = []
     for name in filter(old.__contains__, new):
@@ -79,7 +88,7 @@ def differences(steps: list[Step], new: Measurements, old: Measurements) -> list
         absolute, share = TOLERANCES[kind]
         if (abs(now - was) if kind in _IN_BOTH_DIRECTIONS else now - was) > absolute + share * was:
             found.append(Difference(name, now > was, f"{now:.3g}; with the last release {was:.3g}"))
-    return [one for one in found if not _is_intended(one, to_text(steps[: one.line]))]
+    return [one for one in found if not _is_among(intended, one, to_text(steps[: one.line]))]
 
 
 def _contrast(now: str, was: str) -> str:
@@ -88,8 +97,8 @@ def _contrast(now: str, was: str) -> str:
     return "; with the last release ".join(text[max(0, first - 90) :][:200] for text in (now, was))
 
 
-def _is_intended(difference: Difference, story: str) -> bool:
+def _is_among(intended: Sequence[Intended], difference: Difference, story: str) -> bool:
     return any(
         re.match(one.measurement, difference.name) and re.search(one.in_story, story)
-        for one in INTENDED
+        for one in intended
     )

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-from .comparison import Difference, differences
+from .comparison import Difference, differences, intended_since
 from .model import Outcome, Violation
 from .rounds import Round, to_rounds
 from .shrinking import shrink_story
@@ -28,6 +28,7 @@ class Search:
 
     def __init__(self, tested: Stage, released: Stage, out: Path) -> None:
         self._tested, self._released, self._out = tested, released, out
+        self._intended = intended_since(released.changelog, tested.changelog)
         self.played: list[str] = []
         self.compared: list[str] = []
         self.different: list[str] = []
@@ -46,7 +47,7 @@ class Search:
                 self._report(failure, "not compared with the last release yet")
             elif measurements and name in old and old[name].measurements:
                 self.compared.append(name)
-                if found := differences(steps, measurements, old[name].measurements):
+                if found := differences(steps, measurements, old[name].measurements, self._intended):
                     print(
                         f"{name} will be played again: {found[-1].name}: {found[-1].text}",
                         flush=True,

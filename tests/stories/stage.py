@@ -60,8 +60,10 @@ def java_members() -> Iterator[str]:
 class Stage:
     def __init__(self, commit: str | None, jvm_port: str) -> None:
         """Without a commit, it runs the checkout."""
+        path = ReleaseLauncher(commit).import_path if commit else str(ROOT)
+        self.changelog = Path(path.split(os.pathsep)[0], "CHANGELOG.md").read_text("utf-8")
         self._env = os.environ | {
-            "PYTHONPATH": ReleaseLauncher(commit).import_path if commit else str(ROOT),
+            "PYTHONPATH": path,
             "GRPC_PYTHON": str(python_package(PYTHON, with_dependencies=True)),
             "JVM_PORT": jvm_port,
             "EXTRA_CONF": _CONF,

@@ -15,7 +15,7 @@ import ledgermq
 from tests.support.cluster import ROOT
 
 from . import coverage, exceptions
-from .comparison import INTENDED, Difference, differences
+from .comparison import INTENDED, Difference, differences, intended_since
 from .model import Event, Measurements, Model, Outcome, Progress, Sent
 from .player import Player
 from .rounds import ROUND_SIZE, Round, generate, to_rounds
@@ -143,16 +143,21 @@ def test_only_differences_beyond_the_tolerances_count_unless_they_are_intended()
         "refusals",
     ]
     assert not differences(parse(STORY), old | {"delay": 12}, old)
-    assert not differences(parse(f"{STORY}outage error"), old | {"delay": 30}, old)
-    changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
-    assert [one for one in INTENDED if one.changelog not in changelog] == []
+    assert not differences(parse(f"{STORY}outage error"), old | {"delay": 30}, old, INTENDED)
+
+
+def test_a_difference_is_intended_only_in_the_release_that_announces_it() -> None:
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    assert intended_since("", changelog) == [*INTENDED]
+    assert intended_since(changelog, changelog) == intended_since("", "") == []
 
 
 @pytest.mark.parametrize(("calls", "counts"), [("poll", False), ("work poll", True)])
 def test_an_intended_difference_covers_only_later_progress(calls: str, counts: bool) -> None:
     steps = parse("start single" + "".join(f'\ncall {c} {{"group": "g1"}}' for c in calls.split()))
     names = (f"result of line {rest}" for rest in ("3, lag", "3, stored", "1, lag"))
-    assert [bool(differences(steps, {n: "1"}, {n: "0"})) for n in names] == [counts, True, True]
+    found = (differences(steps, {name: "1"}, {name: "0"}, INTENDED) for name in names)
+    assert [*map(bool, found)] == [counts, True, True]
 
 
 def test_a_script_differs_up_to_its_first_different_result() -> None:
@@ -186,7 +191,7 @@ def test_a_difference_counts_if_it_repeats_three_times(
         def play(stories: Round, _logs: object = None) -> dict[str, Outcome]:
             return {name: Outcome([], next(values)) for name in stories}
 
-        return SimpleNamespace(play=play)
+        return SimpleNamespace(play=play, changelog="")
 
     def run(earlier: str, result: str) -> Measurements:
         return {"result of line 2, earlier": earlier, "result of line 2, x": result}
