@@ -47,7 +47,9 @@ class Search:
                 self._report(failure, "not compared with the last release yet")
             elif measurements and name in old and old[name].measurements:
                 self.compared.append(name)
-                if found := differences(steps, measurements, old[name].measurements, self._intended):
+                if found := differences(
+                    steps, measurements, old[name].measurements, self._intended
+                ):
                     print(
                         f"{name} will be played again: {found[-1].name}: {found[-1].text}",
                         flush=True,

@@ -71,13 +71,21 @@ class _Writer:
         self.groups = {name: self._subscription(name) for name in self._next}
         for name in names:
             self._create(name)
-        for name, group in self.groups.items() if self.has_grpc else ():
-            words = f"updateSubGroup -c CLUSTER -g {name} -r {pick(1, 2)} -p {_POLICY}"
-            if attribute := "order.by=key" * ("ordered" in group) + "lite.bind.topic=T1" * (
-                "keys" in group
-            ):
-                words += f" --attributes +{attribute}"
-            self.call("change", words=words + " -o true" * (not attribute and self._is_fifo(name)))
+        for name in self.groups:
+            self._prepare_for_grpc(name)
+
+    def _prepare_for_grpc(self, name: str) -> None:
+        """Unlike Python's consumers, gRPC's take their settings from the consumer group."""
+        if not self.has_grpc:
+            return
+        words = f"updateSubGroup -c CLUSTER -g {name} -r {self._pick(1, 2)} -p {_POLICY}"
+        if "ordered" in self.groups[name]:
+            words += " --attributes +order.by=key"
+        elif "keys" in self.groups[name]:
+            words += " --attributes +lite.bind.topic=T1"
+        elif self._is_fifo(name):
+            words += " -o true"
+        self.call("change", words=words)
 
     def _is_fifo(self, group: str) -> bool:
         """Whether only gRPC clients read for it, and lease whole queues."""
@@ -469,4 +477,7 @@ class _Writer:
                 self.call("rest", group=group)
                 self.call("query", words=f"consumerProgress -g {group} -t {topic}")
             case _:
-                self.call("group", group=group, **self._some(2, anew=True, max_retries=(0, 1, 5)))
+                options = self._some(2, anew=True, max_retries=(0, 1, 5))
+                self.call("group", group=group, **options)
+                if "anew" in options:
+                    self._prepare_for_grpc(group)
