@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ledgermq.remoting import fastjson
-from ledgermq.remoting.bodies.base import plain
+from ledgermq.remoting.bodies.base import PART_ROWS, plain
 
 # A string, or an integer key without quotes, which standard JSON does not allow.
 _BARE_KEY = re.compile(r'"(?:[^"\\]|\\.)*"|(?P<before>[{,]\s*)(?P<key>-?\d+)(?=\s*:)', re.DOTALL)
@@ -43,7 +43,7 @@ def pretty(value: object, more: Mapping[str, Any] = _NOTHING) -> bytes:
 
 
 def pretty_parts(value: object, more: Mapping[str, Any] = _NOTHING) -> Iterator[bytes]:
-    """`pretty`, with a part for each row of the document's tables."""
+    """`pretty`, with a part for each row of the document's tables, or each item of a long row."""
     return map(str.encode, _parts(value, "", more))
 
 
@@ -64,7 +64,7 @@ def _parts(value: object, tabs: str, more: Mapping[str, Any]) -> Iterator[str]:
         head, before = f"{before}{lead}{_scalar(str(key))}:", ","
         if isinstance(item, str | int):
             yield head + _scalar(item)
-        elif tabs:
+        elif tabs and not (isinstance(item, dict) and len(item) > PART_ROWS):
             yield head + "".join(_parts(item, inner, more.get(key, _NOTHING)))
         else:
             yield head

@@ -3,6 +3,7 @@
 The notes are only in the leader's memory. Without one, the next holder repeats these messages.
 """
 
+from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final, assert_never
 
@@ -33,7 +34,8 @@ class FinishedNotes:
     """The last note of each queue, until its consumer offset is moved or reset."""
 
     def __init__(self) -> None:
-        self._notes: dict[_Key, Finished] = {}
+        # A plain dictionary finds its first key slowly after many removals.
+        self._notes = OrderedDict[_Key, Finished]()
         self._keys: dict[str, dict[_Key, None]] = {}  # those of `_notes`, by consumer group
         # The client that has got a note, and has not unlocked since.
         self._readers: dict[_Key, str] = {}
@@ -88,7 +90,7 @@ class FinishedNotes:
                 self._reset([key for key in self._notes if key[1] == topic])
             case LeadershipChanged():
                 # Another leader may reset the offsets.
-                self._notes, self._keys, self._readers, self._size = {}, {}, {}, 0
+                self._notes, self._keys, self._readers, self._size = OrderedDict(), {}, {}, 0
             case MemberLeft() | TopicChanged():
                 pass
             case _:
