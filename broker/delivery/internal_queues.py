@@ -143,7 +143,7 @@ class InternalQueues:
         limit, is_futile = self.gauge.limits.copies, may_wait and self.gauge.are_copies_futile
         if self.gauge.use.free >= limit and not is_futile:
             return
-        size = sum(self._node.records.sizes(rescued))
+        size = sum(map(self._node.records.size, rescued))
         if not 0 < size <= min(self.gauge.rescue_bytes, self.gauge.use.free // 2):
             lack = f"the disk has less than {bytes_text(limit)} free"
             raise NoRoomError(

@@ -16,6 +16,7 @@ from ledgermq.base.latency import CommitTimer
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
+from ledgermq.broker.log.drafts import Drafts
 from ledgermq.broker.log.engine import EngineEvents
 from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, PendingAppends, RecordLog
 from ledgermq.broker.log.record_builder import RecordBuilder
@@ -150,6 +151,8 @@ class StandaloneAppends(Appender, RecordLog):
 
     @override
     def stage_batch(self, records: Sequence[bytes]) -> int:
+        if self._log.has_room(sum(map(len, records))):
+            return self.stage(b"".join(records))
         return [self.stage(record) for record in records][-1]
 
     @override
@@ -162,12 +165,12 @@ class StandaloneAppends(Appender, RecordLog):
         return result
 
     @override
-    def place_all(self, messages: Sequence[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
+    def place_all(self, drafts: Drafts, on_done: OnDone) -> list[AppendResult]:
         if not self._is_sync:
-            return self.pending.place_all(messages, on_done)
+            return self.pending.place_all(drafts, on_done)
         waiter = _Waiter(on_done)
-        results = self.pending.place_all(messages, waiter)
-        self._wait(waiter, results[-1], is_early=does_not_wait(messages[-1].properties))
+        results = self.pending.place_all(drafts, waiter)
+        self._wait(waiter, results[-1], is_early=does_not_wait(drafts.last.properties))
         return results
 
     @override

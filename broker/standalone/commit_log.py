@@ -5,8 +5,9 @@ Not thread safe, but for `sync`, `read` and `first_store_ms`, which may run in a
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
+from itertools import accumulate
 from operator import itemgetter
 
 from ledgermq.broker.log.record_head import HEAD_BYTES, size_of, store_time_ms
@@ -89,8 +90,10 @@ class CommitLog:
             )
         return scan.place(self._staged_end, record_bytes, self.segment_bytes)
 
-    def reserve_batch(self, sizes: Iterable[int]) -> list[int]:
+    def reserve_batch(self, sizes: Sequence[int]) -> list[int]:
         """Return the physical offsets of consecutive records, as `reserve` does for one."""
+        if self.has_room(sum(sizes)):
+            return [*accumulate(sizes, initial=self._staged_end)][:-1]
         end, places = self._staged_end, []
         for size in sizes:
             if size > self.segment_bytes - scan.BLANK_BYTES:
@@ -99,6 +102,10 @@ class CommitLog:
             places.append(pos)
             end = pos + size
         return places
+
+    def has_room(self, size: int) -> bool:
+        """Whether records of so many bytes fit the file of the last staged one."""
+        return size <= self.tail()[3]
 
     def tail(self) -> Tail:
         """Return what the next record continues; the log has no entries, so no index and chain."""

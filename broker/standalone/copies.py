@@ -12,7 +12,7 @@ HAService of RocketMQ 4.9.
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -21,6 +21,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten, OutgoingRecord
+from ledgermq.broker.log.drafts import Drafts
 from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, settle
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.codes import ResponseCode
@@ -171,9 +172,9 @@ class CopiedAppends(Appender):
         return result
 
     @override
-    def place_all(self, messages: Sequence[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
-        answer = self._waits(messages[-1], on_done)
-        results = self._appends.place_all(messages, answer)
+    def place_all(self, drafts: Drafts, on_done: OnDone) -> list[AppendResult]:
+        answer = self._waits(drafts.last, on_done)
+        results = self._appends.place_all(drafts, answer)
         answer.end = self._appends.staged_end
         return results
 

@@ -198,7 +198,7 @@ def _append(
             queue = message.topic, message.queue_id
             queue_offsets.append(ends.get(queue, 0))
             ends[queue] = queue_offsets[-1] + 1
-        places = [pos + entry.HEADER_BYTES for pos in ledger.reserve(builder.sizes(batch))]
+        places = [pos + entry.HEADER_BYTES for pos in ledger.reserve(map(builder.size, batch))]
         ledger.stage(term, builder.encode_all(batch, queue_offsets, places))
         ledger.write_staged()
 

@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 # Increase it, here and in `_interface.pyx`, with every change to the arguments or results of a
 # twin, so that an older build is not used.
-INTERFACE = 18
+INTERFACE = 19
 
 T = TypeVar("T")
 

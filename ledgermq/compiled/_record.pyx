@@ -1,6 +1,6 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twins of `encode_record` in `remoting/message/record.py` and of `encode_records` in
-`broker/log/record_builder.py`, and the record parser of the other twins."""
+"""Twins of `encode_record` in `remoting/message/record.py`, of `encode_records` and
+`complete_records` in `broker/log/`, and the record parser of the other twins."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memchr, memcmp, memcpy
@@ -131,6 +131,24 @@ def encode_records(
             m.born_host, store_timestamp_ms, store_host, m.reconsume_times,
             m.prepared_transaction_offset, m.body, m.properties,
         ))
+    return made
+
+
+def complete_records(drafts, queue_offsets, offsets, int64_t store_ms):
+    cdef list made = []
+    cdef bytes draft, record
+    cdef int64_t queue_offset, offset
+    cdef Py_ssize_t size
+    cdef uint8_t *q
+    for draft, queue_offset, offset in zip(drafts, queue_offsets, offsets, strict=True):
+        size = len(draft)
+        if size < HEAD_BYTES + 20 + TIME_BYTES:
+            raise ValueError(f"{size} bytes are no record")
+        record = PyBytes_FromStringAndSize(PyBytes_AS_STRING(draft), size)
+        q = <uint8_t *>PyBytes_AS_STRING(record)
+        store64(store64(q + 20, queue_offset), offset)
+        store64(q + HEAD_BYTES + (20 if load32(q + 36) & BORN_HOST_V6 else 8), store_ms)
+        made.append(record)
     return made
 
 

@@ -47,9 +47,7 @@ class Body(msgspec.Struct, kw_only=True, rename="camel", gc=False):
             PeerError: not JSON, a value of the wrong type, or more than `MAX_DECODED_BYTES`.
         """
         body = body or b"{}"
-        decoded_bytes = body.count(b"{") * _OBJECT_BYTES + body.count(b",") * _VALUE_BYTES
-        if decoded_bytes > MAX_DECODED_BYTES:
-            raise refusal(cls, f"it needs {decoded_bytes} bytes, more than {MAX_DECODED_BYTES}")
+        check_size(cls, body)
         if not cls.struct_keys and b'"$ref"' not in body:
             try:
                 return msgspec.json.decode(body, type=cls, strict=False)
@@ -93,6 +91,13 @@ class Body(msgspec.Struct, kw_only=True, rename="camel", gc=False):
         if self.always_plain and standard:
             return msgspec.json.encode
         return lambda value: msgspec.json.encode(plain(value, standard=standard))
+
+
+def check_size(cls: type[msgspec.Struct], body: bytes) -> None:
+    """Refuse a body that would need more than `MAX_DECODED_BYTES`."""
+    decoded_bytes = body.count(b"{") * _OBJECT_BYTES + body.count(b",") * _VALUE_BYTES
+    if decoded_bytes > MAX_DECODED_BYTES:
+        raise refusal(cls, f"it needs {decoded_bytes} bytes, more than {MAX_DECODED_BYTES}")
 
 
 def refusal(cls: type[msgspec.Struct], problem: str) -> PeerError:

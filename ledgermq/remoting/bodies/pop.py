@@ -1,6 +1,8 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
 """Bodies of batch acknowledgements, assignments, request modes and stuck keys."""
 
+from collections.abc import Iterator
+
 import msgspec
 
 from .base import Body
@@ -40,6 +42,21 @@ class BatchAckRequest(Body):
 
     broker_name: str = ""
     acks: list[BatchAck] = []
+
+    @classmethod
+    def each_ack(cls, body: bytes) -> Iterator[BatchAck]:
+        """Decode the acks one at a time; call `check_size` first. Raises what `decode` raises."""
+        try:
+            parts = None if b"$" in body else msgspec.json.decode(body, type=_RawAcks).acks
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            parts = None
+        if parts is None:  # fastjson's dialect, or its references
+            return iter(cls.decode(body).acks)
+        return map(BatchAck.decode, map(bytes, parts))
+
+
+class _RawAcks(msgspec.Struct):
+    acks: list[msgspec.Raw] = []
 
 
 class AssignmentRequest(Body):

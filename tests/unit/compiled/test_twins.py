@@ -23,6 +23,7 @@ from ledgermq.broker.group.record_check import count_usual_entries
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.key_index import index_builder, record_keys
 from ledgermq.broker.log import record_builder, stored_message
+from ledgermq.broker.log.drafts import complete_records
 from ledgermq.broker.queues import queue_batches
 from ledgermq.broker.queues.consume_queue import Unit, pack_unit, unpack_units
 from ledgermq.broker.queues.tags_codes import TagsCodes
@@ -91,7 +92,7 @@ def test_every_twin_is_built() -> None:
         "as_texts", "decode_properties", "join_properties", "unpack_messages",
         "_decode_v4", "HeaderTable", "read_calls", "frame_responses", "read_usual_send",
         "read_usual_acks", "encode_usual", "sent", "acknowledged", "delivered_at", "sign_usual",
-        "head_of_keyed_send",
+        "head_of_keyed_send", "complete_records",
     }  # fmt: skip
 
 
@@ -297,7 +298,13 @@ def test_encode_records_returns_the_same(
     ]
     topics, offsets = [v["topic"] for v in many], [v["physical_offset"] for v in many]
     places = [first + 3 * n for n in range(len(many))]
-    same(record_builder.encode_records, messages, topics, places, offsets, store_ms, bytes(8))
+    made = same(
+        record_builder.encode_records, messages, topics, places, offsets, store_ms, bytes(8)
+    )
+    if isinstance(made, list):
+        zeros = [0] * len(many)
+        drafts = record_builder.encode_records(messages, topics, zeros, zeros, 0, bytes(8))
+        assert same(complete_records, drafts, places, offsets, store_ms) == made
     with pytest.raises(ValueError, match="zip"):
         record_builder.encode_records(messages, topics, places, offsets[1:], store_ms, bytes(8))
 

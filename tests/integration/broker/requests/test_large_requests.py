@@ -16,7 +16,7 @@ from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.message import BatchItem, encode_batch
+from ledgermq.remoting.message import MAX_PROPERTIES_BYTES, BatchItem, encode_batch
 from tests.support.pops import BY_KEY, started
 from tests.support.requests import send_request, topic_request
 
@@ -52,6 +52,29 @@ async def test_a_large_batch_is_atomic_and_keeps_its_place(tmp_path, monkeypatch
         assert (cut.code, retry.ext["msgId"]) == (ResponseCode.MESSAGE_ILLEGAL, first.ext["msgId"])
         assert first.ext["msgId"].count(",") == 4
         await keys.pop("a b c d e f g h i j", topic="One")
+
+
+async def test_a_late_message_that_the_log_cannot_store_rejects_its_batch(tmp_path, monkeypatch):
+    monkeypatch.setattr(sends, "_STEP", 2)
+    async with started(tmp_path, "") as keys:
+        await keys.ask(topic_request("One", 1))
+        full = encode_batch([BatchItem(0, b"d", b"p" * MAX_PROPERTIES_BYTES)])
+        await keys.ask(batch("a b c", full), ResponseCode.MESSAGE_ILLEGAL)
+        await keys.ask(batch("e f g"))
+        await keys.pop("e f g", topic="One")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b'{"acks":[{"c":"G","so":1},{"c":"G","so":"2","t":null}]}',
+        b'{"acks":[{"c":"G","so":1},{"$ref":"$.acks[0]"}]}',
+        b'{"acks":[{"c":"G","so":1}],"other":{0:1}}',
+        b'{"acks":null}',
+    ],
+)
+def test_acks_are_decoded_one_at_a_time_as_they_are_together(body):
+    assert [*BatchAckRequest.each_ack(body)] == BatchAckRequest.decode(body).acks
 
 
 @pytest.mark.parametrize("order", ["false", "true"])

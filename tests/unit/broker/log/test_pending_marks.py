@@ -6,11 +6,13 @@ import pytest
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.drafts import Drafts
 from ledgermq.broker.log.pending_appends import PendingAppends, ignore
 from ledgermq.broker.log.record_builder import RecordBuilder
 from tests.unit.broker.fakes import BROKER
 
 MESSAGE = OutgoingRecord("T", 0, b"x", b"", 0, 0, 0, bytes(8))
+DRAFTS = Drafts(RecordBuilder(BROKER, lambda: 0), [MESSAGE] * 3)
 ENCODED = SimpleNamespace(
     data=b"", units=b"", count=3, senders=2, size=300, chain=0, last=(2, 200), next_offsets={}
 )
@@ -18,7 +20,7 @@ WAYS = pytest.mark.parametrize(
     "place",
     [
         pytest.param(lambda pending, done: pending.place(MESSAGE, done), id="one message"),
-        pytest.param(lambda pending, done: pending.place_all([MESSAGE] * 3, done), id="batch"),
+        pytest.param(lambda pending, done: pending.place_all(DRAFTS, done), id="batch"),
         pytest.param(lambda pending, done: pending.place_encoded(ENCODED, done), id="encoded"),
     ],
 )
