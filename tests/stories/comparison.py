@@ -17,6 +17,7 @@ TOLERANCES = {
     "refusals": (0, 0),
     "findings": (0, 0),  # of `doctor`
     "delay": (10, 0.5),  # seconds of the longest wait for deliveries
+    "start": (3, 0.5),  # seconds until a script's worker gets its first message
     "duration": (10, 1),  # seconds of a call
     "pause": (0.5, 0.1),  # seconds until a retry or a delayed message arrives
     "lease": (1.5, 0),  # seconds until a leased message returns

@@ -88,7 +88,7 @@ class Worker(ledgermq.Hooks):
         self.out.add(f"finished by {self.group}", done)
         self.out.add(f"seen by {self.group}", self._seen)
         self.out.add(f"end of {self.group}", self._task.done() and type(self._task.exception()))
-        self.out.add_time("delay", f"first message of {self.group}", self._first_s)
+        self.out.add_time("start", f"first message of {self.group}", self._first_s)
         self._first_s = self._start_s = 0
         for attempt, pauses_s in self._pauses_s.items():
             self.out.add_time("pause", f"retry {attempt} of {self.group}", min(pauses_s))
