@@ -272,13 +272,27 @@ has_compiled_functions() {
     [ -n "$(find "$venv/lib" -path '*/ledgermq/compiled/*.so' 2>/dev/null)" ]
 }
 
+# packages: prints the installed packages with their versions.
+packages() {
+    find "$venv/" -path '*/site-packages/*.dist-info' -prune 2>/dev/null | LC_ALL=C sort
+}
+
+# restore_stamp: after a failed extra, marks the environment as usable again, unless pip has changed
+# a package. It may have been upgrading one that ledgermq needs.
+restore_stamp() {
+    if [ -n "$usable_stamp" ] && [ "$(packages)" = "$old_packages" ]; then
+        printf '%s\n' "$usable_stamp" >"$stamp"
+    fi
+}
+
 # install_locked EXTRA: installs the project while holding a lock, because another process may be
 # installing too. Runs in a subshell, to have separate traps.
 install_locked() (
     check_links
     mkdir -p "$(dirname "$venv")" 2>/dev/null
     take_lock "$venv.lock"
-    trap 'release_lock "$venv.lock"' EXIT
+    usable_stamp=
+    trap 'restore_stamp; release_lock "$venv.lock"' EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
     extra=$1
@@ -293,13 +307,15 @@ install_locked() (
     *) build=compiled ;;
     esac
     "$python" -m pip --version >/dev/null 2>&1 || make_venv
-    if is_installed ""; then due_build=; else due_build=$build; fi
+    due_build=$build
+    if is_installed ""; then due_build='' old_packages=$(packages) usable_stamp=$(cat "$stamp"); fi
     # Record the requested options first, so that they survive a failed installation.
     printf 'unfinished\n%s\n%s\n' "$extra" "$build" >"$stamp"
     warn "Installing ledgermq${extra:+ with its $extra packages} into $venv (about a minute) ..."
     pip_install "$extra" "$due_build" || fail "$EXIT_NO_PYTHON" "pip could not install the project: see above." \
         "Behind a proxy or with an index of your own, pip's settings apply:" \
         "HTTPS_PROXY, PIP_INDEX_URL, PIP_CERT, or pip.conf."
+    usable_stamp=
     if [ "$build" = compiled ] && ! has_compiled_functions; then
         build=fallback
         warn "Installed in pure Python. For the compiled build, several times as fast: install a C compiler" \

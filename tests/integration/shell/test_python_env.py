@@ -255,6 +255,19 @@ def test_retries_a_failed_installation(checkout: Path) -> None:
     assert not (checkout / ".venv.lock").exists()
 
 
+@pytest.mark.parametrize("changes_a_package", [False, True])
+def test_a_failed_extra_keeps_an_unchanged_installation(
+    checkout: Path, fake_venv: Path, changes_a_package: bool
+) -> None:
+    sh.call("ensure_venv", root=checkout)
+    upgraded = fake_venv / "lib" / "python3.12" / "site-packages" / "click-9.dist-info"
+    change = f'mkdir -p "{upgraded}"' if changes_a_package else ":"
+    sh.program(fake_venv / "bin" / "python", f'case "$*" in *install*) {change}; exit 1 ;; esac')
+    assert sh.call("ensure_venv chaos", root=checkout).returncode == 3
+    assert sh.call("ensure_venv", root=checkout).returncode == (3 if changes_a_package else 0)
+    assert sh.call("ensure_venv chaos", root=checkout).returncode == 3
+
+
 def test_refuses_a_copy_without_symbolic_links(checkout: Path) -> None:
     (checkout / "ledgermq" / "broker").unlink()
     (checkout / "ledgermq" / "broker").write_text("../broker")
