@@ -7,6 +7,7 @@ from pathlib import Path
 from .figures import MS, Figures, Outages, S, end_ns, figures, leader_changes, many, outage_ms
 from .record import RunRecord
 from .report_program import (
+    audit_tables,
     facts,
     headline_of,
     output_table,
@@ -229,6 +230,7 @@ def _run(record: RunRecord) -> Iterator[str]:
     if record.faults:
         yield from _faults(record)
     if record.program:
+        yield from audit_tables(record, record.program)
         yield from output_table(record, record.program)
     yield "</section>"
 

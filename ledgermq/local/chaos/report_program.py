@@ -11,7 +11,7 @@ from .timeline import escaped
 
 # The headlines of runs without a violation.
 _HEADLINES = {
-    verdict.PASSED: "<span>&#10003;</span> Exit code 0",
+    verdict.PASSED: "<span>&#10003;</span> Passed",
     verdict.NOT_TESTED: f"Not tested: {escaped(verdict.NO_HIT)}",
     verdict.WAS_INTERRUPTED: "Interrupted",
 }
@@ -21,7 +21,7 @@ def headline_of(record: RunRecord, program: ProgramRecord) -> str:
     """Return the headline of a run without a violation; a check mark means that all was tested."""
     word = verdict.verdict(record, program)
     if word == verdict.PASSED and verdict.gaps_text(record):
-        return "Exit code 0, but not all was tested"
+        return "Passed, but not all was tested"
     return _HEADLINES[word]
 
 
@@ -113,7 +113,7 @@ def _audit_json(record: RunRecord, audit: Audit) -> dict[str, object]:
 
 
 def program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
-    """Return the rest of the header for a user's program, and the tables of its audit."""
+    """Return the rest of the header for a user's program: its result and its counts."""
     audit = program.audit
     problems = [*record.violations, *(f"warning: {text}" for text in program.warnings)]
     if problems:
@@ -127,6 +127,11 @@ def program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
         yield f"<p>{escaped(verdict.faults_text(record, failure))}</p>"
         advice = "<code>--shrink</code> finds the smallest set of faults that still fails."
         yield f"<p>{escaped(program.shrunk) or advice}</p>"
+    elif printed := (program.check or program).printed:
+        # The check, or a program that checks itself, usually ends with its result.
+        source = "check" if program.check else "program"
+        yield f'<p><span class="faint">The {source} printed last:</span>'
+        yield f"{escaped(printed[-1].text)}</p>"
     yield facts(
         {
             "faults": f"{len(record.faults):,}",
@@ -140,6 +145,11 @@ def program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
         }
     )
     yield "</header>"
+
+
+def audit_tables(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
+    """Return the tables of the situations, the topics and the consumer groups."""
+    audit = program.audit
     yield from _audit_table(
         ("Situation", "Times", "Result"),
         {

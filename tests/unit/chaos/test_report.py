@@ -41,8 +41,20 @@ def test_output_is_shown_between_the_faults() -> None:
     assert "<title>order &lt;7&gt; again</title>" in page
 
 
+def test_the_report_begins_with_verdict_counts_and_timeline() -> None:
+    record = record_of(0)
+    result = "The consumer got 512 of 512 acknowledged messages."
+    record.program.printed.append(Printed(8 * S, result))
+    record.program.audit.topics = [TopicAudit("Drill", 512)]
+    record.program.audit.groups = [GroupAudit("drill")]
+    page = as_html([record]).partition("<body")[2]
+    parts = ["Passed", result, "<dt>messages</dt><dd>512", "<svg", "<table", "Longest stall"]
+    places = [page.index(part) for part in parts]
+    assert places == sorted(places)
+
+
 def test_verdict_is_the_exit_code() -> None:
-    assert "&#10003;</span> Exit code 0" in as_html([record_of(0)])
+    assert "&#10003;</span> Passed" in as_html([record_of(0)])
     assert "1 violation" in as_html([record_of(3, "the program ended with exit code 3")])
 
 
