@@ -96,7 +96,7 @@ class Dashboard:
         except OSError as e:
             raise CallerError(
                 f"cannot listen on port {port} of {host}: {e.strerror or e}."
-                " Choose another one: --port 8081"
+                " Choose another one: --port NUMBER, or --port 0 for any free port"
             ) from e
         parts.push_async_callback(stop_listening, servers)
         port = servers[0].sockets[0].getsockname()[1]

@@ -257,7 +257,7 @@ async def test_a_cluster_that_does_not_answer(browser: aiohttp.ClientSession) ->
 async def test_a_taken_port(where: str) -> None:
     async with Dashboard(Settings(where, port=0)) as first:
         port = int(first.url.rpartition(":")[2])
-        with pytest.raises(CallerError, match="Choose another one: --port"):
+        with pytest.raises(CallerError, match="Choose another one: --port NUMBER, or --port 0"):
             await Dashboard(Settings(where, port=port)).__aenter__()
 
 
