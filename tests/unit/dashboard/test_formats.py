@@ -3,14 +3,16 @@
 import re
 import string
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from ledgermq.dashboard import charts
 from ledgermq.dashboard.formats import duration, moment, rate, size
 from ledgermq.dashboard.history import Election
+from ledgermq.dashboard.pages.cluster import _day
 from ledgermq.dashboard.pages.raft import time_without_leader
-from ledgermq.dashboard.texts import LANGUAGES, catalogue, preferred
+from ledgermq.dashboard.texts import LANGUAGES, catalogue, preferred, translator
 
 FOLDER = Path(__file__).resolve().parents[3] / "ledgermq" / "dashboard"
 MINUTE_MS = 60_000
@@ -101,3 +103,9 @@ def test_the_browsers_language() -> None:
 )
 def test_a_short_election_shows_no_exact_time(seen_ms: int, text: str) -> None:
     assert time_without_leader(Election(0, "RaftNode00", "n0", 2, seen_ms)) == text
+
+
+def test_the_total_of_a_day_says_that_a_restart_resets_it() -> None:
+    ask = SimpleNamespace(t=translator("en"))
+    figure = _day(ask, [SimpleNamespace(today=97, yesterday=5)], "stored_today")
+    assert "since each broker started; yesterday 5" in repr(figure)
