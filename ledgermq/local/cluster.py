@@ -30,6 +30,8 @@ _Found = TypeVar("_Found")
 START_TIMEOUT_S = 60.0
 FIRST_GROUP = "RaftNode00"
 _FOLLOWERS_S = 2.0
+# A broker renews its report about missing nodes every 2 s.
+_LINKS_S = 5.0
 _RESTART_S = 10.0
 _NEW_LEADER_S = 10.0
 _FIND_LEADER_S = 1.0
@@ -129,6 +131,14 @@ class Cluster:
                         " EXTRA_CONF sets a key."
                     )
         return ""
+
+    def wait_for_links(self) -> None:
+        """Wait until no broker reports a missing node, but at most for a few seconds."""
+        end_s = time.monotonic() + _LINKS_S
+        for node in (node for node in self.running() if node.group):
+            with closing(Server(f"{self.settings.host}:{node.port}")) as broker:
+                while broker.missing_copies() and time.monotonic() < end_s:
+                    time.sleep(_PAUSE_S)
 
     def _groups(self) -> Groups | None:
         return self._name_server.groups()

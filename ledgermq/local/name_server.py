@@ -11,7 +11,7 @@ from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import encryption
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials
-from ledgermq.remoting.bodies.route import DISK_REFUSAL, ClusterInfo, KVTable
+from ledgermq.remoting.bodies.route import DISK_REFUSAL, MISSING_COPIES, ClusterInfo, KVTable
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 
@@ -63,9 +63,16 @@ class Server:
 
     def disk_refusal(self) -> str:
         """Return why a broker's disk takes no message; "" if it does, or without an answer."""
+        return self._status(DISK_REFUSAL)
+
+    def missing_copies(self) -> str:
+        """Return a broker's report about the nodes that it cannot reach; "" if there is none."""
+        return self._status(MISSING_COPIES)
+
+    def _status(self, key: str) -> str:
         with suppress(OSError, LedgerMQError):
             reply = self.ask(request(RequestCode.GET_BROKER_RUNTIME_INFO))
-            return KVTable.decode(reply.body).table.get(DISK_REFUSAL, "")
+            return KVTable.decode(reply.body).table.get(key, "")
         return ""
 
     def speaks_http2(self) -> bool:
