@@ -72,6 +72,7 @@ _NODE_JS: Final = replace(
     misreads_backoff=True,
     may_share_client_id=True,
 )
+_DOTNET: Final = Traits("DOTNET", has_own_ids=True, may_share_client_id=True, prefetches=True)
 
 # A row holds from its version until the next row of its language. So a new release keeps the
 # workarounds of the last known one, and a client without a version gets those of the oldest.
@@ -86,7 +87,8 @@ _TABLE: Final = (
     replace(_JAVA, language="GO", waits_for_retries=False, omits_lite_renewal=True),
     replace(_NODE_JS, drains_first=False, upgrade="rocketmq-client-nodejs 1.0.8"),
     replace(_NODE_JS, version=(1, 0, 8)),
-    Traits("DOTNET", has_own_ids=True, may_share_client_id=True, prefetches=True),
+    _DOTNET,
+    replace(_DOTNET, version=(5, 2, 1), drains_first=True),
     Traits("CPP", waits_for_retries=True, prefetches=True),
     # It ignores `fifo` in its settings, and each of its workers handles a response in sequence.
     Traits("RUST"),

@@ -55,6 +55,7 @@ def test_a_row_of_the_table_holds_until_the_next_one():
     versions = "", "unknown", "5.0.7", "5.0.8", "5.0.10-SNAPSHOT", "6.0.0"
     assert [traits_of("JAVA", v).drains_first for v in versions] == [False] * 3 + [True] * 3
     assert [traits_of("HTTP", v).drains_first for v in ("1.0.7", "1.0.8")] == [False, True]
+    assert [traits_of("DOTNET", v).drains_first for v in ("5.2.0.0", "5.2.1.0")] == [False, True]
     assert traits_of("ZIG", "9" * 5000) == Traits()
 
 
