@@ -1,14 +1,16 @@
 """`mqadmin doctor`: each finding, provoked by what servers answer."""
 
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
-from ledgermq.admin.commands.doctor import command
+from ledgermq.admin.commands.doctor import command, dead_letters
 from ledgermq.admin.commands.doctor.command import CHECKS, Facts
 from ledgermq.admin.commands.doctor.consumers import notes
 from ledgermq.base.errors import ConnectError, PeerError, RequestTimeoutError
 from ledgermq.client.admin.findings import health_of
+from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 from ledgermq.remoting.bodies.route import (
@@ -328,3 +330,30 @@ async def test_only_a_slow_node_that_is_not_ready_forbids_restarts(monkeypatch):
         await command._add_slow_but_ready(AsyncMock(), facts, *facts.groups())
         [found] = command.slow_nodes(facts)
         assert ("Restart no other node" in found.repair) == (DURABLE_INDEX not in reached)
+
+
+async def test_notes_recent_dead_letters_without_a_finding(name_server, monkeypatch):
+    now_ms = 10**10
+    newest_ms = {"%DLQ%mail": now_ms - 180_000, "%DLQ%old": now_ms - 10**7, "%DLQ%muted": now_ms}
+
+    async def topic_offsets(_session, topic):
+        if topic not in newest_ms:
+            raise LOCKED
+        last_ms = newest_ms[topic]
+        return {0: SimpleNamespace(min_offset=1, max_offset=4, last_update_timestamp=last_ms)}
+
+    states = dict.fromkeys(("mail", "old", "locked", "clean"), State.KEEPING_UP)
+    states["muted"] = State.MUTED
+    consumers = {g: health_of(g, GroupReport(state=state), {}) for g, state in states.items()}
+    facts = Facts(consumers=consumers, now_ms=now_ms)
+    monkeypatch.setattr(command, "_examine_settled", AsyncMock(return_value=facts))
+    monkeypatch.setattr(command, "CHECKS", ())
+    monkeypatch.setattr(Session, "topics", AsyncMock(return_value=[*newest_ms, "%DLQ%locked"]))
+    monkeypatch.setattr(dead_letters, "topic_offsets", topic_offsets)
+
+    result = await mqadmin("doctor", "-n", name_server)
+
+    assert result.code == 0
+    [note] = [line for line in result.out.splitlines() if "dead letters" in line]
+    assert note.startswith("The group mail has dead letters: 3 in all")
+    assert "mqadmin replayDeadLetters -g mail" in note
