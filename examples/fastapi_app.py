@@ -16,7 +16,7 @@ from typing import Annotated
 from fastapi import Depends, FastAPI, HTTPException, Request
 from pydantic import BaseModel, PositiveInt, ValidationError
 
-from ledgermq import ClientError, Consumer, MessageExt, Producer, Reject
+from ledgermq import ClientError, MessageExt, Producer, Reject, SimpleConsumer
 
 
 class Order(BaseModel):
@@ -44,7 +44,9 @@ async def reserve(message: MessageExt) -> None:
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, Producer]]:
     """Keep one producer and one consumer open for as long as the server process runs."""
     producer = Producer("shop", serializer=Order.model_dump_json)
-    consumer = Consumer("stock", "Orders", start="earliest", deserializer=Order.model_validate_json)
+    consumer = SimpleConsumer(
+        "stock", "Orders", start="earliest", deserializer=Order.model_validate_json
+    )
     async with producer, consumer, asyncio.TaskGroup() as tasks:
         # `run`, not `serve`: the web server handles the signals.
         tasks.create_task(consumer.run(reserve))

@@ -70,7 +70,7 @@ class DeadLetter:
 
     @property
     def error(self) -> str:
-        """What the last call of the handler raised; only `Consumer` reports it, to ledgermq."""
+        """What the last call of a Python handler raised; only ledgermq's brokers store it."""
         return self.message.properties.get(PropertyName.DLQ_ERROR, "")
 
     @property

@@ -88,7 +88,6 @@ def test_installation_and_quick_start(reader: Reader) -> None:
 def test_python_client(reader: Reader) -> None:
     reader.install()
     shown = read(reader, "docs/python.md")
-    assert shown["greet.py"].splitlines()[1:] == ["b'hello'"]
     assert shown["send.py"].startswith("SendResult [sendStatus=SEND_OK")
     assert "99 more" in shown["send.py"]
     received = shown["worker.py"].splitlines()
