@@ -16,6 +16,9 @@ from ledgermq.proxy import __main__ as mqproxy
 
 # Options of all subcommands of mqadmin; the page describes them once.
 _SHARED = frozenset({"namesrv_addr", "as_json", "watch_s", "yes"})
+# Options of many subcommands, with their help; the page describes them once too.
+_TARGETS = {"host:port of one broker.": "-b", "Every group of this cluster.": "-c"}
+_LOCAL_NAME_SERVER = re.compile(r"^(mqadmin \w+) -n 127\.0\.0\.1:9876(?= |$)")
 
 
 def mqadmin() -> str:
@@ -81,16 +84,28 @@ def _describe(
     if any(isinstance(parameter, click.Argument) for parameter in command.params):
         yield f"`{context.command_path} {' '.join(command.collect_usage_pieces(context))}`"
     options = [p for p in command.params if isinstance(p, click.Option) and not p.hidden]
-    if rows := [_row(option, context) for option in options if option.name not in omit]:
+    options = [option for option in options if option.name not in omit]
+    targets = [option for option in options if _TARGETS.get(option.help or "") in option.opts]
+    if len(targets) == len(_TARGETS):
+        yield "Target: `-b` or `-c`."
+        options = [option for option in options if option not in targets]
+    if rows := [_row(option, context) for option in options]:
         yield "\n".join(["| Option | Meaning |", "|---|---|", *rows])
-    if examples := getattr(command, "examples", ""):
-        yield _block("\n".join(map(str.strip, examples.strip().splitlines())))
+    if examples := _examples(getattr(command, "examples", ""), context.command_path):
+        yield _block("\n".join(examples))
     yield from _paragraphs(command.epilog)
     if isinstance(command, click.Group):
         for inner in command.list_commands(context):
             subcommand = command.get_command(context, inner)
             assert subcommand is not None
             yield from _describe(subcommand, context, inner, omit)
+
+
+def _examples(text: str, command_path: str) -> list[str]:
+    """Omit mqadmin's usual name server, and a lone example that only repeats the heading."""
+    lines = [line.strip() for line in text.strip().splitlines()]
+    lines = [_LOCAL_NAME_SERVER.sub(r"\1", line) for line in lines]
+    return [] if lines == [command_path] else lines
 
 
 def _row(option: click.Option, context: click.Context) -> str:
