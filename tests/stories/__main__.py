@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count, groupby, islice
+from operator import call
 from pathlib import Path
 
 import click
@@ -77,7 +78,7 @@ def main(
         failures, different = search.failures, search.different
         try:
             list(pool.map(play_rounds, range(jobs)))
-            list(pool.map(search.confirm, search.suspects()))  # these rounds are smaller
+            list(pool.map(call, search.repetitions()))  # these rounds are smaller
             end_s = time.monotonic() + 60 * shrink_minutes
             list(
                 pool.map(lambda one: search.shrink(one, end_s), failures if shrink_minutes else ())

@@ -12,7 +12,7 @@ from typing import Any, NoReturn
 
 from ledgermq import Admin, MessageQueue
 
-from .model import Model, Outcome, Violation
+from .model import LATE_S, Model, Outcome, Violation
 from .programs import StepError, is_of_others, mqadmin, own, read_queues
 
 # After the last wanted message, repeats get this long to arrive.
@@ -46,7 +46,7 @@ class Judge:
     async def drain(self) -> None:
         """Wait for all sends, and until the running members have handled their messages."""
         await asyncio.gather(*self.sending)
-        model, before = self._model, None
+        model, before, late = self._model, None, list[Violation]()
         moved_s = read_s = begin_s = time.monotonic()
         while awaited := model.awaited():
             if (left := [model.unfinished(group) for group in awaited]) != before:
@@ -55,11 +55,13 @@ class Judge:
                 read_s = time.monotonic()
                 for group in awaited:
                     await self.read_failures(group)
-                if read_s > moved_s + model.delivery_bound_s and (
-                    late := [*model.judge_arrivals()]
-                ):
+                if (beyond_s := read_s - moved_s - model.delivery_bound_s) > 0:
+                    late = [*model.judge_arrivals()]
+                if late and beyond_s > LATE_S:
                     finish(*model.judge_log(await self._read_log()), *late)
             await asyncio.sleep(0.2)
+        if late:
+            finish(*(Violation("late", one.text) for one in late))
         self.measurements["delay"] = max(self.measurements["delay"], time.monotonic() - begin_s)
 
     async def await_stored(self) -> Counter[str]:

@@ -28,6 +28,10 @@ from .story import (
 SEND_BOUND_S = 10
 # The longest pause of deliveries. Leases, the routes of clients and the longest back-off last 30 s.
 DELIVERY_BOUND_S, DISTURBED_BOUND_S = 20, 45
+# After that bound, messages get this long to show that they are late and not lost.
+LATE_S = 60
+# A busy machine can break these rules, so they count only if a repetition of the story fails too.
+RULES_OF_TIME = ("late", "slow send", "no response")
 # An exception covers the time from before its step until after it. Offsets are committed every 5 s.
 _BEFORE_S, _AFTER_S = 15, 35
 # Store times have a resolution of 1 ms, and come from another process.

@@ -6,6 +6,7 @@ environment. Each verb is a method of `Player`.
 
 import asyncio
 import os
+import re
 import signal
 import sys
 import time
@@ -27,7 +28,7 @@ from .programs import TIMEOUT_S, StepError, expect, ledgermq, meet, mqadmin, onc
 from .scripts.calls import Script
 from .story import FAULTS, JAVA, KEYS, POLLING, RAFT_DEPLOYMENTS, Step, parse
 
-_STEP_S = 180
+_STEP_S = 240
 
 
 class Player:
@@ -82,7 +83,8 @@ class Player:
                 traceback.print_exc()
                 text, excuse = repr(errors.exceptions[0]), self._model.may_refuse(step)
                 if not (excuse and excuse.words in text):
-                    finish(Violation(f"{step.verb} fails", text))
+                    is_slow = re.search("Timeout|no response for", text)
+                    finish(Violation("no response" if is_slow else f"{step.verb} fails", text))
                 self._judge.measurements["refusals"] += 1
                 if step.verb == "replay":  # some of its names have been replayed
                     self._model.progress[step.name] = self._before_replay

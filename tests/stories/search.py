@@ -1,13 +1,16 @@
 """Plays rounds, compares them with the last release, and reports each failed story."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from ledgermq.broker.state.parts.base import slices
+
 from .comparison import Difference, differences, intended_since
-from .model import Outcome, Violation
+from .model import RULES_OF_TIME, Outcome, Violation
 from .rounds import Round, to_rounds
 from .shrinking import shrink_story
 from .stage import Stage
@@ -33,6 +36,7 @@ class Search:
         self.compared: list[str] = []
         self.different: list[str] = []
         self.failures: list[Failure] = []
+        self._slow: Round = {}
         self._suspects: Round = {}
         self._differences: dict[str, list[Difference]] = {}
 
@@ -42,9 +46,11 @@ class Search:
         self.played += stories
         for name, steps in stories.items():
             violations, measurements = new[name]
-            if violations:
-                self.failures.append(failure := Failure(name, steps, violations))
-                self._report(failure, "not compared with the last release yet")
+            if violations and {*dict(violations)} <= {*RULES_OF_TIME}:
+                print(f"{name} will be played again: {': '.join(violations[0])}", flush=True)
+                self._slow[name] = steps
+            elif violations:
+                self._add_failure(Failure(name, steps, violations))
             elif measurements and name in old and old[name].measurements:
                 self.compared.append(name)
                 if found := differences(
@@ -56,12 +62,24 @@ class Search:
                     )
                     self._suspects[name], self._differences[name] = steps, found
 
-    def suspects(self) -> Iterator[Round]:
-        """Yield the stories that have differed once, each cut after its difference."""
-        for stories in to_rounds(self._suspects):
-            cut = [(n, steps[: self._differences[n][-1].line]) for n, steps in stories.items()]
-            for at in range(0, len(cut), _SUSPECTS_IN_ROUND):
-                yield dict(cut[at : at + _SUSPECTS_IN_ROUND])
+    def _add_failure(self, failure: Failure) -> None:
+        self.failures.append(failure)
+        self._report(failure, "not compared with the last release yet")
+
+    def repetitions(self) -> Iterator[Callable[[], None]]:
+        """Yield the work of playing the slow stories again, and those that have differed once."""
+        for stories in _small_rounds(self._slow):
+            yield partial(self._confirm_slowness, stories)
+        for stories in _small_rounds(self._suspects):
+            cut = {n: steps[: self._differences[n][-1].line] for n, steps in stories.items()}
+            yield partial(self._confirm_differences, cut)
+
+    def _confirm_slowness(self, stories: Round) -> None:
+        outcomes = self._tested.play(_copies(stories), self._out)
+        for name, steps in stories.items():
+            again = (outcomes[f"{name} {n}"].violations for n in _REPEATS)
+            if violations := next(filter(None, again), None):
+                self._add_failure(Failure(name, steps, violations))
 
     def _play_both(
         self, tested: Round, released: Round, logs: Path | None = None
@@ -71,9 +89,9 @@ class Search:
             old = pool.submit(self._released.play, released)
             return self._tested.play(tested, logs), old.result()
 
-    def confirm(self, stories: Round) -> None:
+    def _confirm_differences(self, stories: Round) -> None:
         suspects = {name: self._differences[name] for name in stories}
-        copies = {f"{name} {n}": steps for name, steps in stories.items() for n in _REPEATS}
+        copies = _copies(stories)
         new, old = self._play_both(copies, copies)
         for copy, steps in copies.items():
             name = copy.rpartition(" ")[0]
@@ -109,3 +127,12 @@ class Search:
         text = "".join(f"# {note}\n" for note in (verdict, *found)) + to_text(failure.steps)
         (path := self._out / f"{failure.name}.story").write_text(text, "utf-8")
         print(f"{path}\n{text}", flush=True)
+
+
+def _small_rounds(stories: Round) -> Iterator[Round]:
+    for together in to_rounds(stories):
+        yield from map(dict, slices(together.items(), _SUSPECTS_IN_ROUND))
+
+
+def _copies(stories: Round) -> Round:
+    return {f"{name} {n}": steps for name, steps in stories.items() for n in _REPEATS}

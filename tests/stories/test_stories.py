@@ -16,7 +16,7 @@ from tests.support.cluster import ROOT
 
 from . import coverage, exceptions
 from .comparison import INTENDED, Difference, differences, intended_since
-from .model import Event, Measurements, Model, Outcome, Progress, Sent
+from .model import Event, Measurements, Model, Outcome, Progress, Sent, Violation
 from .player import Player
 from .rounds import ROUND_SIZE, Round, generate, to_rounds
 from .scripts.calls import Script
@@ -198,6 +198,23 @@ def test_a_difference_counts_if_it_repeats_three_times(
 
     search = Search(stage(map(run, "aaca", results)), stage(repeat(run("a", "a"))), tmp_path)
     search.play({"s": (steps := generate(0))}, is_compared=False)
-    search.confirm(*search.suspects())
+    for work in search.repetitions():
+        work()
     assert search.different == ["s"] * counts
     assert [parse(path.read_text("utf-8")) for path in tmp_path.iterdir()] == [steps[:2]] * counts
+
+
+@pytest.mark.parametrize(
+    ("rules", "counts"),
+    [("late,,,", False), ("late,,late,", True), ("late,,,repeated", True), ("not delivered", True)],
+)
+def test_only_a_slow_story_must_fail_twice(tmp_path: Path, rules: str, counts: bool) -> None:
+    outcomes = (Outcome([Violation(rule, "")] * bool(rule), {}) for rule in rules.split(","))
+    stage: Any = SimpleNamespace(
+        play=lambda stories, _logs=None: {name: next(outcomes) for name in stories}, changelog=""
+    )
+    search = Search(stage, stage, tmp_path)
+    search.play({"s": parse(STORY)}, is_compared=False)
+    for work in search.repetitions():
+        work()
+    assert [failure.name for failure in search.failures] == ["s"] * counts
