@@ -47,6 +47,8 @@ class Settlement:
         self._timers: set[asyncio.TimerHandle] = set()
         # Failed messages whose delay has not passed yet, and when it will have.
         self._waiting: dict[int, tuple[Received, float]] = {}
+        # These send back the messages whose delay has passed.
+        self._tasks: set[asyncio.Task[None]] = set()
         # Failed messages that this consumer will deliver again itself, by their id().
         self._redelivering: dict[int, Received] = {}
         member.before_hand_over = self.send_back_waiting
@@ -96,20 +98,21 @@ class Settlement:
         await asyncio.gather(*(self._send_back(r, _level(due_s - now_s)) for r, due_s in waiting))
 
     async def close(self) -> None:
-        """Send back the messages that wait for their delay."""
+        """Send back the messages that wait for their delay, and await those under way."""
         waiting, self._waiting = [received for received, _ in self._waiting.values()], {}
         try:
             # What is not sent back in time stays unacknowledged, and is delivered again too.
-            await wait_up_to(
-                self._timeout_ms / 1000, asyncio.gather(*map(self._send_back, waiting))
-            )
+            sending = asyncio.gather(*self._tasks, *map(self._send_back, waiting))
+            await wait_up_to(self._timeout_ms / 1000, sending)
         finally:
             for timer in self._timers:
                 timer.cancel()
 
     def _send_back_waiting(self, received: Received) -> None:
         if self._waiting.pop(id(received), None) is not None:
-            self._member.instance.spawn("send back", self._send_back(received))
+            task = self._member.instance.spawn("send back", self._send_back(received))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
     async def _send_back(
         self, received: Received, delay_level: int = 0, error: str | None = None

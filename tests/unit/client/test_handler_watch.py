@@ -230,3 +230,31 @@ def test_done_ahead_counts_messages_not_offsets() -> None:
 def test_a_timeout_that_no_handler_can_keep_is_refused(timeout: float) -> None:
     with pytest.raises(InvalidArgument, match="handler_timeout"):
         Consumer("cg", "T", handler_timeout=timeout)
+
+
+async def test_a_delay_that_ends_during_a_stop_sends_the_message_back_once(
+    cluster: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for body in b"fails", b"succeeds":
+        cluster.put("T", 0, body)
+
+    async def handle(m: MessageExt) -> None:
+        if m.body == b"fails":
+            raise Retry(20)
+
+    async def drain_until_the_delay_ends(_timeout_s: float) -> None:
+        c._settlement._send_back_waiting(*c._settlement.delayed())
+
+    async def slow_send_back(*arguments: Any, **options: Any) -> None:
+        await send_back(*arguments, **options)
+        await asyncio.sleep(0.1)
+
+    async with consumer(cluster, handler_timeout=60) as c:
+        running = asyncio.create_task(c.run(handle))
+        await until(lambda: c.stats.acknowledged and c._settlement.delayed())
+        send_back = c._member.calls.send_back
+        monkeypatch.setattr(c._member.calls, "send_back", slow_send_back)
+        monkeypatch.setattr(c._work, "drain", drain_until_the_delay_ends)
+    await running
+    assert cluster.broker.count(RequestCode.CONSUMER_SEND_MSG_BACK) == 1
+    assert committed(cluster) == 2
