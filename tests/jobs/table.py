@@ -24,7 +24,8 @@ LOGS = Path("build/jobs")
 FRESH_CPU_MINUTES, PURE_SEEDS = 5, range(100, 230)
 COMBINED_SEEDS = range(4), range(4, 12), range(12, 20)
 SMALL_CASES_NODES = 4
-STORY_MINUTES = 10
+# Rounds begin for so long; the last ones and the repetitions take about eight minutes more.
+STORY_MINUTES, MORE_STORY_MINUTES = 3, 20
 
 # What the release check takes of each kind of job.
 _SAMPLES = Path("tests/jobs/samples.toml")
@@ -144,9 +145,9 @@ def _process_files(tests: Tests) -> Iterator[Job]:
 
 
 def _stories() -> Iterator[Job]:
-    command = _python("tests.stories", "--minutes", STORY_MINUTES)
-    yield Job("stories/fresh", command, Load.ALONE)
-    yield Job("stories/more", command, Load.ALONE, is_soak=True)
+    command = _python("tests.stories", "--minutes")
+    yield Job("stories/fresh", [*command, str(STORY_MINUTES)], Load.ALONE)
+    yield Job("stories/more", [*command, str(MORE_STORY_MINUTES)], Load.ALONE, is_soak=True)
     found = sorted(Path("tests/stories/found").glob("*.story"))
     yield Job("stories/found", _python("tests.stories", "--jobs", 3, *found), Load.WAITS)
 
