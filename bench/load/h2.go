@@ -179,7 +179,11 @@ func (c *channel) take(kind, flags byte, stream uint32, payload []byte) *call {
 		if !c.isPinging {
 			c.out, c.isPinging = appendH2(c.out, h2Ping, 0, 0, javaPing), true
 		}
-		if k == nil || k.method == "Telemetry" {
+		if k == nil {
+			return nil
+		}
+		if k.method == "Telemetry" {
+			k.response = payload
 			return k
 		}
 		k.response = append(k.response, payload...)
