@@ -1,7 +1,7 @@
 """Encodes the frames of sends as records of the log, and their offsets as responses. No I/O.
 
 `compiled/_sends.pyx` is the twin. The two differ only in which frames they leave to the handlers:
-the twin also takes requests with several messages (320), and leaves unusual JSON.
+the twin also takes requests with up to 16,384 messages (320), and leaves unusual JSON.
 """
 
 from dataclasses import dataclass

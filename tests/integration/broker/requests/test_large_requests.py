@@ -2,6 +2,7 @@
 
 import asyncio
 from base64 import b64encode
+from unittest.mock import Mock
 
 import pytest
 
@@ -52,6 +53,17 @@ async def test_a_large_batch_is_atomic_and_keeps_its_place(tmp_path, monkeypatch
         assert (cut.code, retry.ext["msgId"]) == (ResponseCode.MESSAGE_ILLEGAL, first.ext["msgId"])
         assert first.ext["msgId"].count(",") == 4
         await keys.pop("a b c d e f g h i j", topic="One")
+
+
+async def test_no_step_encodes_a_whole_large_batch(tmp_path, monkeypatch):
+    monkeypatch.setattr(sends, "_STEP", 2)
+    async with started(tmp_path, "") as keys:
+        await keys.ask(topic_request("One", 1))
+        builder = (await keys.group.leader()).node.records
+        monkeypatch.setattr(builder, "encode_all", encode := Mock(wraps=builder.encode_all))
+        await keys.ask(batch("a b c d e"))
+        parts = (call.args[0] for call in encode.call_args_list)
+        assert [len(part) for part in parts if part[0].topic == "One"] == [2, 2, 1]
 
 
 async def test_a_late_message_that_the_log_cannot_store_rejects_its_batch(tmp_path, monkeypatch):
