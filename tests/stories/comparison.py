@@ -48,6 +48,11 @@ INTENDED = (
     ),
     Intended(
         _PROGRESS,
+        r'"SimpleConsumer".*"ack hang".*"(ordered|keys)"',
+        "The key of an ordered handler that had acknowledged early",
+    ),
+    Intended(
+        _PROGRESS,
         r'"(stuck|keep)"[\s\S]*call group.*anew',
         "with the name of a deleted one got its leased and retried messages twice",
     ),

@@ -268,7 +268,20 @@ class Model:
             members = [m for m in event.members if m.group == group and m.handler != "idle"]
             if event.covers(first_s, last_s) and self._may_repeat(group, event.step, members):
                 allowed += 2 * len(members) if event.step.verb == "deploy" else 1
+            elif not members and self._may_lose_note(group, event, first_s):
+                allowed += 1
         return allowed
+
+    def _may_lose_note(self, group: str, fault: Event, handled_s: float) -> Manual | None:
+        """The hand-over of an ordered member that stops lasts until the next one joins."""
+        kinds = {m.name: m.kind for m in self.took("join", group=group)}
+        stops = (e for e in self.events if e.step.verb == "stop" and e.end_s < fault.begin_s)
+        is_noted = self.story.groups[group].order != "none" and any(
+            kinds.get(e.step.name) in {"Consumer", "loop"} and e.covers(handled_s, handled_s)
+            for e in stops
+        )
+        is_failover = fault.step.verb in FAULTS and fault.step.name == "leader"
+        return Manual.LOST_NOTE if is_noted and is_failover else None
 
     def _may_repeat(self, group: str, step: Step, members: list[Step]) -> Manual | None:
         is_own = step.name in (group, *(m.name for m in members))

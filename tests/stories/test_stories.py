@@ -109,6 +109,20 @@ def test_only_a_member_that_polls_may_leave_a_returned_message(kind: str, awaite
     assert model.awaited() == {"g": [*awaited]}
 
 
+@pytest.mark.parametrize(("stop_s", "rules"), [(5, ""), (50, "repeated")])
+def test_a_late_failover_repeats_only_the_messages_of_a_hand_over(stop_s: int, rules: str) -> None:
+    text = STORY.replace("SimpleConsumer process=True", "Consumer") + "stop m\nkill leader"
+    steps = parse(text)
+    model = Model(steps[0])
+    model.story = Story(steps)
+    model.sent = [Sent(steps[4], "1", "k", 0, 0.5, queue="q")]
+    model.progress["g"] = Progress({steps[2]: 0})
+    model.progress["g"].add("1", 5)
+    model.progress["g"].add("1", 120)
+    model.events = [Event(steps[6], stop_s, stop_s, [steps[3]]), Event(steps[7], 100, 101)]
+    assert ", ".join(dict(model.judge_group("g", Counter("1")))) == rules
+
+
 def test_shrinking_keeps_only_the_steps_and_options_that_the_failure_needs() -> None:
     steps = parse(STORY.replace("tag=b", "tag=b count=40 equal=True"))
     shrunk = shrink_story(steps, lambda some: any(step.equal for step in some))

@@ -72,11 +72,13 @@ async def send(
 
 
 async def send_undecided(topic: str, asked: asyncio.Event, *, threads: bool) -> None:
-    """Leave a transaction open. Its first check does not know the outcome, and a later one does."""
+    """Leave a transaction open. Its first check fails or does not know the outcome."""
     checks: list[object] = []
 
     def check(message: object) -> bool | None:
         checks.append(message)
+        if threads and len(checks) == 1:
+            raise ConnectionError("the database is down")
         return len(checks) > 1 or None
 
     async with client(
