@@ -52,7 +52,7 @@ async def test_each_request_is_an_append_of_its_own(tmp_path: Path, encoder: str
 
 @pytest.mark.compiled
 @pytest.mark.parametrize("encoder", ["compiled"], indirect=True)
-@pytest.mark.parametrize(("body_bytes", "is_marked"), [(650, True), (675, False)])
+@pytest.mark.parametrize(("body_bytes", "is_marked"), [(880, True), (906, False)])
 async def test_a_large_batch_is_encoded_and_marked_if_it_fits_a_push(
     tmp_path: Path, body_bytes: int, is_marked: bool
 ) -> None:
@@ -60,11 +60,13 @@ async def test_a_large_batch_is_encoded_and_marked_if_it_fits_a_push(
     async with running("group", tmp_path, **sizes) as served:
         client, ledger = served.client(), served.app.log.ledger
         first, begin = ledger.end_index + 1, ledger.end_pos
-        items = [BatchItem(0, bytes(body_bytes), b"")] * 20_500
+        items = [BatchItem(0, bytes(body_bytes), b"")] * 16_000
         assert client.offer(batch(*items, e="0", i="")) == 1
         await client.responses(1)
         assert (ledger.end_pos - begin <= MAX_RECORD_BYTES) == is_marked
         assert ledger.header_of(first).channel == (len(items) - 1 if is_marked else 0)
+        # The handlers take more messages, in steps.
+        assert client.offer(batch(*[BatchItem(0, b"x", b"")] * 16_385, e="0", i="")) == 0
 
 
 @KINDS
