@@ -5,12 +5,16 @@ import ssl
 import subprocess
 import time
 import urllib.request
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
 import yaml
 
 from ledgermq import sync
+from ledgermq.local.name_server import Server
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
 from tests.drill.containers.clients import check_grpc
 from tests.drill.containers.engine import COMPOSE, leader_of, page_block
 from tests.interop.group_address.conftest import ONE_ROUTE, available, check_messages
@@ -19,6 +23,7 @@ from tests.interop.old_clients import python_package
 from tests.interop.traffic import CLIENTS, Traffic
 from tests.support import podman, wait_until
 from tests.support.cluster import ROOT
+from tests.support.deploys import of_java
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
 
@@ -104,13 +109,17 @@ def test_any_order_of_starts_and_changes_from_any_broker(engine):
         engine.type(f"docker start ledgermq-{name}-1")
 
     def lists(address):
-        return address in engine.run(f"{COMPOSE} exec n0 mqadmin topicRoute -t TBW102").stdout
+        """Only other languages get the group address."""
+        query = of_java(request(RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": "TBW102"}))
+        with suppress(OSError), closing(Server(NAME_SERVER)) as server:
+            return address.encode() in server.ask(query).body
 
     wait_until(lambda: lists("127.0.0.1:10911") and not lists("127.0.0.1:10917"))
     for verb in ("start", "restart"):
         engine.type(f"docker {verb} ledgermq-network-1")
         ask = f"{COMPOSE} exec n0 mqadmin brokerStatus -b localhost:10917"
         assert "groupAddressProblem" not in wait_until(lambda ask=ask: engine.run(ask).stdout)
+        wait_until(lambda: lists("127.0.0.1:10917"))
     engine.type(f"{COMPOSE} exec n0 mqadmin doctor")
     change = "mqadmin updateBrokerConfig -b 127.0.0.1:10921 -k fileReservedTime -v 100"
     engine.type(f"{COMPOSE} exec n0 {change}")
