@@ -307,7 +307,7 @@ class Admin:
         for address, update in updates.items():
             changes = [*update.inherited(given), *given]
             await put_topic(self._session, address, update.after, changes, layout)
-        await self._wait_for_route(topic)
+        await self._wait_for_route(topic, {*leaders})
 
     async def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
         """Delete a topic with its messages; for the arguments see `create_topic`."""
@@ -654,20 +654,26 @@ class Admin:
     async def _warn_of_reordering(self, topic: str, queues: Mapping[str, int]) -> None:
         await would_reorder(self._session, topic, queues, log.warning)
 
-    async def _wait_for_route(self, topic: str) -> None:
-        """Wait until the name server has the topic: brokers register it after their answer."""
-        try:
+    async def _wait_for_route(self, topic: str, brokers: set[str]) -> None:
+        """Wait until a route has these brokers: each registers the topic after its answer.
+
+        A consumer that has started with a part of them would find the others only after 30 s.
+        """
+        found: set[str] = set()
+        with suppress(TimeoutError):
             async with asyncio.timeout(self._timeout_s):
                 while True:
                     with suppress(TopicMissingError):
-                        await self._session.route(topic)
-                        return
+                        route = await self._session.route(topic)
+                        found = {queues.broker_name for queues in route.queue_datas}
+                    if brokers <= found:
+                        break
                     await asyncio.sleep(_ROUTE_POLL_S)
-        except TimeoutError:
+        if not found:
             raise AdminError(
                 f"topic {topic} was created, but the name server does not have it yet",
                 "Check that the brokers reach this name server: mqadmin clusterList",
-            ) from None
+            )
 
     async def _user_broker(self, cluster: str | None) -> str:
         """Return the address of a broker from which the users of a cluster can be read."""

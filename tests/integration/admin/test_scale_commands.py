@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import time
 from datetime import datetime
+from functools import partial
 
 import pytest
 
@@ -472,6 +473,18 @@ async def test_keys_do_not_follow_the_route_of_a_deleted_topic(shop, before, que
     route = TopicRoute.from_data("Again", await until(lambda: shop.table.route("Again")))
     for key in map(str, range(12)):
         assert (await shop.producer.send("Again", "new", key=key)).queue == route.queue_of(key)
+
+
+@pytest.mark.parametrize(("delay_s", "routed"), [(0.3, {GROUP, SECOND}), (60, {GROUP})])
+async def test_a_new_topic_is_awaited_at_each_group_that_registers(
+    shop, name_server, monkeypatch, delay_s, routed
+):
+    registrar = (await shop.groups[SECOND].leader()).registrar
+    later = partial(asyncio.get_running_loop().call_later, delay_s, registrar.topic_changed)
+    monkeypatch.setattr(registrar, "topic_changed", later)
+    async with Admin(name_server, timeout=2) as admin:
+        await admin.create_topic("New")
+        assert {*await admin.settings("New")} == routed
 
 
 @pytest.mark.thorough
