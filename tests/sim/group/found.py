@@ -103,10 +103,16 @@ BEFORE_LIMITS = [
     Found(0x15F, "a node that was filled from a snapshot did not index the keys before it"),
     Found(0x378, "simulation: a late repair made a healed link slow again"),
 ]
+# The runs of these seeds have no slow transactions, and their pushes may exceed a small disk.
 BEFORE_SLOW_SENDERS = [
     *BEFORE_LIMITS,
     Found(0x188, "simulation: the operator chose a node by its log before a power loss"),
     Found(0x889, "simulation: files stopped expiring while copies still filled the disks"),
 ]
 # Add a new seed here.
-FOUND = [*BEFORE_SLOW_SENDERS]
+FOUND = [
+    *BEFORE_SLOW_SENDERS,
+    Found(0x50, "simulation: a push was larger than the disk's reserve, so a follower stayed full"),
+    Found(0xE9, "simulation: the same, and the group needed that follower for its majority"),
+    Found(0x21E, "simulation: a store with an unread damaged entry was cloned"),
+]

@@ -67,7 +67,7 @@ class Group:
         patches.enter_context(patch.object(queue_table, "_SOME_QUEUES", settings.some_queues))
         if settings.clients:
             patches.enter_context(simulated_globals(self))
-        for limit in drawn_limits(seed) if settings.limits else ():
+        for limit in drawn_limits(seed, settings):
             patches.enter_context(patch.object(*limit))
         self.releases = Releases(self, patches)
         # A separate random source: operations must not depend on the numbers that the world draws.

@@ -13,6 +13,10 @@ from ledgermq.dledger.ids import RaftConfig
 from ledgermq.dledger.store import ledger
 from ledgermq.dledger.store.tail_cache import TailCache
 
+from .found import BEFORE_SLOW_SENDERS
+from .run_settings import RunSettings
+
+_PUSH_BYTES = 1 << 20
 _BYTES = (300, 2000, 20_000)
 _COUNTS = (1, 2, 5)
 _SMALL = {
@@ -58,14 +62,20 @@ _SMALL = {
 }
 
 
-def drawn_limits(seed: int) -> Iterator[tuple[object, str, object]]:
+def drawn_limits(seed: int, settings: RunSettings) -> Iterator[tuple[object, str, object]]:
     """Yield module, name and value of the limits that a seed lowers."""
-    rng = Random(seed ^ 0x6C696D69)
-    pushes = {
-        "max_batch_bytes": rng.choice((*_BYTES, 1 << 20)),
-        "max_in_flight_bytes": rng.choice((2000, 20_000, 8 << 20)),
-    }
+    rng, pushes = Random(seed ^ 0x6C696D69), dict[str, int]()
+    if settings.limits:
+        pushes["max_batch_bytes"] = rng.choice((*_BYTES, _PUSH_BYTES))
+        pushes["max_in_flight_bytes"] = rng.choice((2000, 20_000, 8 << 20))
+    if settings.clients and all(found.seed != seed for found in BEFORE_SLOW_SENDERS):
+        # A follower writes a whole push, before it applies the removals in it. So a push must fit
+        # into the reserve of the small disk, as it does into that of a real one.
+        most = pushes.get("max_batch_bytes", _PUSH_BYTES)
+        pushes["max_batch_bytes"] = min(most, settings.segment_bytes // 2)
     yield engine, "RaftConfig", lambda **fields: RaftConfig(**fields | pushes)
+    if not settings.limits:
+        return
     yield ledger, "TailCache", partial(TailCache, rng.choice((*_BYTES, 4 << 20)))
     for path, values in _SMALL.items():
         rng = Random(f"{seed} {path}")  # a new row does not change the others
