@@ -18,6 +18,7 @@ import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.remoting.protocol.heartbeat.MessageModel;
 
 /**
  * One JVM for the classic consumers of all stories. It prints its port, and each connection is a member.
@@ -45,7 +46,7 @@ public final class Members {
             String[] words = in.readLine().split(";");
             ConsumeFromWhere start = words[6].equals("latest")
                 ? ConsumeFromWhere.CONSUME_FROM_LAST_OFFSET : ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET;
-            try (AutoCloseable member = words[4].equals("java") ? push(words, start, out) : pull(words, start, out)) {
+            try (AutoCloseable member = words[4].equals("javapull") ? pull(words, start, out) : push(words, start, out)) {
                 out.println();
                 in.read();
             }
@@ -59,6 +60,10 @@ public final class Members {
         client.setInstanceName(UUID.randomUUID().toString());
         client.setMqClientApiTimeout(30000);
         client.setPollNameServerInterval(3000);
+    }
+
+    private static MessageSelector selector(String text) {
+        return text.startsWith("sql:") ? MessageSelector.bySql(text.substring(4)) : MessageSelector.byTag(text);
     }
 
     private static boolean handle(MessageExt message, String[] words, PrintStream out) {
@@ -77,10 +82,11 @@ public final class Members {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(words[1]);
         configure(consumer, words[0]);
         consumer.setConsumeFromWhere(start);
+        consumer.setClientRebalance(!words[4].equals("javapop"));
+        consumer.setMessageModel(words[4].equals("javacast") ? MessageModel.BROADCASTING : MessageModel.CLUSTERING);
         consumer.setAwaitTerminationMillisWhenShutdown(5000);
         for (String topic : words[2].split(",")) {
-            consumer.subscribe(topic, words[3].startsWith("sql:")
-                ? MessageSelector.bySql(words[3].substring(4)) : MessageSelector.byTag(words[3]));
+            consumer.subscribe(topic, selector(words[3]));
         }
         if (words.length > 7) {
             consumer.setMaxReconsumeTimes(Integer.parseInt(words[9]));
@@ -107,7 +113,7 @@ public final class Members {
         // A held pull occupies a thread.
         consumer.setPullThreadNums(200);
         for (String topic : words[2].split(",")) {
-            consumer.subscribe(topic, words[3]);
+            consumer.subscribe(topic, selector(words[3]));
         }
         consumer.start();
         AtomicBoolean isOver = new AtomicBoolean();

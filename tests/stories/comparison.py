@@ -23,6 +23,8 @@ TOLERANCES = {
     "lease": (1.5, 0),  # seconds until a leased message returns
 }
 _IN_BOTH_DIRECTIONS = ("received", "pause", "lease")
+# A result that differs by chance must not hide the next ones, but most of those follow from it.
+_MOST_LINES = 5
 
 
 class Intended(NamedTuple):
@@ -82,19 +84,27 @@ class Difference:
 def differences(
     steps: list[Step], new: Measurements, old: Measurements, intended: Sequence[Intended] = ()
 ) -> list[Difference]:
-    """Return those up to the first different result, on which all later ones depend."""
-    found = []
+    """Return those of the first lines that differ. An intended result ends the comparison."""
+    found: list[Difference] = []
     for name in filter(old.__contains__, new):
-        kind, now, was = name.partition(" of ")[0], new[name], old[name]
-        if isinstance(now, str) or isinstance(was, str):
-            if now != was:
-                found.append(Difference(name, was, _contrast(str(now), str(was))))
-                break
+        if not (one := _difference(name, new[name], old[name])):
             continue
-        absolute, share = TOLERANCES[kind]
-        if (abs(now - was) if kind in _IN_BOTH_DIRECTIONS else now - was) > absolute + share * was:
-            found.append(Difference(name, now > was, f"{now:.3g}; with the last release {was:.3g}"))
-    return [one for one in found if not _is_among(intended, one, to_text(steps[: one.line]))]
+        if len({other.line for other in (*found, one)}) > _MOST_LINES:
+            break
+        if not _is_among(intended, one, to_text(steps[: one.line])):
+            found.append(one)
+        elif isinstance(old[name], str):
+            break
+    return found
+
+
+def _difference(name: str, now: float | str, was: float | str) -> Difference | None:
+    if isinstance(now, str) or isinstance(was, str):
+        return Difference(name, was, _contrast(str(now), str(was))) if now != was else None
+    absolute, share = TOLERANCES[kind := name.partition(" of ")[0]]
+    if (abs(now - was) if kind in _IN_BOTH_DIRECTIONS else now - was) > absolute + share * was:
+        return Difference(name, now > was, f"{now:.3g}; with the last release {was:.3g}")
+    return None
 
 
 def _contrast(now: str, was: str) -> str:

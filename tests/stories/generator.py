@@ -17,6 +17,7 @@ _OTHERS = (
 )  # fmt: skip
 # They wait for all sends, or are sends. Traffic runs across each other step.
 _WITHOUT_TRAFFIC = ("send", "drain", "close", "replay", "recreate", "reset", "delete", "redeliver")
+_OF_HANDLERS = ("early", "early", "long", "lingering", "lingering")
 _MAX_DRAWS = 100
 
 
@@ -147,12 +148,10 @@ class _Writer:
             name,
             group=pick(*groups),
             kind=kind,
-            handler=pick(
-                "quick", "slow", "failing", *(("early", "early", "long") if runs else ("idle",))
-            ),
+            handler=pick("quick", "slow", "failing", *_OF_HANDLERS if runs else ["idle"]),
             batch=batch,
             concurrency=pick(20, 1 if batch else 20, 1) if runs else 20,
-            threads=runs and self._one_in(4),
+            threads=runs and self._one_in(3),
             process=runs and self._one_in(4),
         )
 

@@ -19,6 +19,8 @@ from .story import JAVA, KEYS, WITH_HANDLER, Step
 
 _SLOW_S = 0.1
 _LEASE_S = 5
+# At its stop, a lingering handler works for longer than `drain_timeout`.
+_DRAIN_S, _LINGER_S = 1, 4
 _RECEIVE_FAILURES = 30
 # A handler that acknowledges early then keeps working on these of its messages, by their numbers.
 _LONG_WORK = (3, 10, 25)
@@ -59,6 +61,7 @@ class Member:
             await self.stopping.wait()
             if step.kind in {"PullConsumer", "receive"}:
                 await working
+            await asyncio.sleep(0.5 * (step.handler == "lingering"))  # for a message in hand
             await self.call("close")
 
     async def call(self, name: str, *arguments: object, **options: object) -> None:
@@ -81,6 +84,7 @@ class Member:
         if step.kind in WITH_HANDLER:
             options |= {"concurrency": step.concurrency, "retry_delay": 0.2}
             options |= {"max_retries": 0} if group.strict else {}
+            options |= {"drain_timeout": _DRAIN_S} if step.handler == "lingering" else {}
         if step.kind == "SimpleConsumer" and (step.process or step.handler == "long"):
             options["lease"] = _LEASE_S
         return options
@@ -124,6 +128,8 @@ class Member:
 
     def _work_s(self) -> float:
         """A slow handler becomes quick at last, because its whole round waits for it."""
+        if self._step.handler == "lingering":
+            return _LINGER_S * self.stopping.is_set()
         at_once = self._step.concurrency if self._step.kind in WITH_HANDLER else 1
         return _SLOW_S * (self._step.handler == "slow" and self._calls < 100 * at_once)
 

@@ -31,7 +31,8 @@ DELIVERY_BOUND_S, DISTURBED_BOUND_S = 20, 45
 # After that bound, messages get this long to show that they are late and not lost.
 LATE_S = 60
 # A busy machine can break these rules, so they count only if a repetition of the story fails too.
-RULES_OF_TIME = ("late", "slow send", "no response")
+# A consumer that gets no end of a queue within 1 s starts "latest" a minute earlier.
+RULES_OF_TIME = ("late", "slow send", "no response", "from before its start")
 # An exception covers the time from before its step until after it. Offsets are committed every 5 s.
 _BEFORE_S, _AFTER_S = 15, 35
 # Store times have a resolution of 1 ms, and come from another process.

@@ -24,9 +24,19 @@ from .judge import SETTLE_S, Judge, finish
 from .members import Member, subscription
 from .model import Event, Model, Progress, Violation
 from .producers import open_producer, produce
-from .programs import TIMEOUT_S, StepError, expect, ledgermq, meet, mqadmin, once_in_round, own
+from .programs import (
+    TIMEOUT_S,
+    StepError,
+    cluster,
+    expect,
+    ledgermq,
+    meet,
+    mqadmin,
+    once_in_round,
+    own,
+)
 from .scripts.calls import Script
-from .story import FAULTS, JAVA, KEYS, POLLING, RAFT_DEPLOYMENTS, Step, parse
+from .story import FAULTS, JAVA, KEYS, POLLING, Step, parse
 
 _STEP_S = 240
 
@@ -35,13 +45,13 @@ class Player:
     def __init__(self, start: Step, admin: Admin, stack: AsyncExitStack) -> None:
         self._model, self._admin, self._stack = Model(start), admin, stack
         self._story, self._judge = self._model.story, Judge(self._model, admin)
-        self._cluster = "-c", "RaftCluster" if start.name in RAFT_DEPLOYMENTS else "DefaultCluster"
+        self._cluster = "-c", cluster()
         self._members: dict[str, tuple[Member, asyncio.Task[None]]] = {}
         self._sending = self._judge.sending
         # The database of the transactions.
         self._rows: set[str] = set()
         self._before_replay = Progress()
-        self._script_calls = Script(admin, self._cluster[1], self._judge.measurements)
+        self._script_calls = Script(admin, self._judge.measurements)
 
     async def play(self, steps: list[Step]) -> None:
         for step in steps:

@@ -34,6 +34,10 @@ def own(name: str) -> str:
     return f"{name}-{os.getpid()}"
 
 
+def cluster() -> str:
+    return os.environ["CLUSTER"]
+
+
 def is_of_others(text: str) -> bool:
     """Whether a text names a topic or group of another story, and none of this one."""
     stories = re.findall(r"\b[Tg]\d*-(\d+)", text)

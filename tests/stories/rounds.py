@@ -28,7 +28,7 @@ def generate(seed: int) -> list[Step]:
     brokers = ["leader"] * 3 + ["follower"] * (start.name in RAFT_DEPLOYMENTS)
     restart = Step("restart", pick([*brokers, "namesrv", "proxy"]))
     kill = Step("kill", pick(brokers), seconds=pick((1, 1, 15)))
-    return write_story(Random(seed), start, pick((restart, kill)) if number % 2 else None)
+    return write_story(Random(seed), start, pick((restart, kill)) if number % 3 else None)
 
 
 def to_rounds(stories: Round) -> list[Round]:

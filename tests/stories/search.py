@@ -57,7 +57,7 @@ class Search:
                     steps, measurements, old[name].measurements, self._intended
                 ):
                     print(
-                        f"{name} will be played again: {found[-1].name}: {found[-1].text}",
+                        f"{name} will be played again: {found[0].name}: {found[0].text}",
                         flush=True,
                     )
                     self._suspects[name], self._differences[name] = steps, found

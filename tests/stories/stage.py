@@ -16,14 +16,13 @@ from tempfile import TemporaryDirectory, mkdtemp
 from ledgermq.local.ports import release_block, reserve_block
 from tests.interop import jvm
 from tests.interop.grpc_clients import PYTHON
-from tests.interop.java_peer import DEFAULT_VERSION
 from tests.interop.old_clients import python_package
 from tests.support.cluster import ROOT
 from tests.support.releases import ReleaseLauncher
 
 from .model import Outcome, Violation
 from .rounds import Round
-from .story import Step, to_text
+from .story import RAFT_DEPLOYMENTS, Step, to_text
 
 # The commit's own `ledgermq` comes first, and then today's tests.
 _PLAYER = f"""
@@ -35,6 +34,7 @@ runpy.run_module("tests.stories.player", run_name="__main__")
 _PORTS = {"NAMESRV_PORT": 0, "BROKER_PORT": 3, "DLEDGER_PORT": 80, "PROXY_PORT": 90}
 # Small files, and a tenth of the time after which `doctor` reports a consumer group.
 _CONF = "mappedFileSizeCommitLog=33554432\nconsumerStuckTimeMs=4500\nenablePropertyFilter=true"
+_JAVA_CLIENT = "5.5.0"  # those of RocketMQ 4 cannot pop
 _STORY_S = 900
 _NICE = 5
 
@@ -45,7 +45,7 @@ def java_members() -> Iterator[str]:
     with TemporaryDirectory() as home:
         flags = [*jvm.QUICK_FLAGS, "-Xmx512m", *jvm.isolation(Path(home))]
         flags += "-Drocketmq.client.rebalance.waitInterval=2000", "-Drocketmq.client.logLevel=OFF"
-        classes = jvm.class_path(DEFAULT_VERSION, "rocketmq-client")
+        classes = jvm.class_path(_JAVA_CLIENT, "rocketmq-client")
         argv = "java", *flags, "-cp", classes, str(Path(__file__).with_name("Members.java"))
         with subprocess.Popen(
             argv, env=jvm.environment(), stdout=subprocess.PIPE, start_new_session=True
@@ -111,6 +111,7 @@ class Stage:
             stack.callback(release_block, first := reserve_block())
             env = self._env | {name: str(first + offset) for name, offset in _PORTS.items()}
             env |= {"STORE_ROOT": f"{home}/store", "NAMESRV_ADDR": f"127.0.0.1:{first}"}
+            env["CLUSTER"] = "RaftCluster" if deployment in RAFT_DEPLOYMENTS else "DefaultCluster"
             ledgermq("start", deployment)
             stack.callback(ledgermq, "stop")
             yield env

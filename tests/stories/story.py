@@ -170,7 +170,7 @@ class Story:
                 return step.group in self.groups and _may_join(step, self.groups[step.group])
             case "stop" | "crash":
                 member = self.members.get(step.name)
-                return member is not None and (member.process or step.verb == "stop")
+                return member is not None and (step.verb == "stop" or self._may_crash(member))
             case "send" | "spread" | "resize" | "close" | "recreate" | "declare":
                 return topic is not None and self._allows_in_topic(step, topic)
             case "restart" | "kill":
@@ -182,6 +182,9 @@ class Story:
             case _:
                 group = self.groups.get(step.name)
                 return group is not None and self._allows_in_group(step, group)
+
+    def _may_crash(self, member: Step) -> bool:
+        return (member.process or member.kind == "grpc") and not self.groups[member.group].strict
 
     def _allows_in_topic(self, step: Step, topic: Step) -> bool:
         is_spread = any((s.verb, s.name) == ("spread", step.name) for s in self.steps)
@@ -228,6 +231,8 @@ def _may_join(member: Step, group: Step) -> bool:
         "idle": kind in {"PullConsumer", "receive"},
         "early": is_concurrent,
         "long": is_concurrent and kind == "SimpleConsumer",
+        # The message of an unordered thread is redelivered while that thread still runs.
+        "lingering": has_handler and (group.order != "none" or not member.threads),
     }
     return (
         kind in KINDS[group.order]

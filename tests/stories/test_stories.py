@@ -174,27 +174,30 @@ def test_an_intended_difference_covers_only_later_progress(calls: str, counts: b
     assert [*map(bool, found)] == [counts, True, True]
 
 
-def test_a_script_differs_up_to_its_first_different_result() -> None:
-    names = (
-        "pause of line 2, retry",
-        "duration of line 2, work",
-        "result of line 3, lag",
-        "result of line 4, lag",
-    )
+def test_a_script_differs_by_its_times_and_its_results() -> None:
+    names = "pause of line 2, retry", "duration of line 2, work", "result of line 3, lag"
 
     def compare(*values: float | str) -> list[Difference]:
         new, old = (Measurements(zip(names, one, strict=True)) for one in (values, was))
         return differences(parse(STORY), new, old)
 
-    was: tuple[float | str, ...] = 2, 9, "7", "7"
-    assert not compare(2.5, 1, "7", "7")
-    found = compare(1, 9, "70", "0")
+    was: tuple[float | str, ...] = 2, 9, "7"
+    assert not compare(2.5, 1, "7")
+    found = compare(1, 9, "70")
     assert [(one.line, one.text) for one in found] == [
         (2, "1; with the last release 2"),
         (3, "70; with the last release 7"),
     ]
-    assert compare(0.9, 9, "8", "7") == found
-    assert compare(3, 9, "7", "7")[0] not in found
+    assert compare(0.9, 9, "8") == found
+    assert compare(3, 9, "7")[0] not in found
+
+
+@pytest.mark.parametrize(("third", "lines"), [("stored", [2, 3, 4, 5, 6]), ("lag", [2])])
+def test_only_an_intended_result_hides_the_next_ones(third: str, lines: list[int]) -> None:
+    steps = parse('start single\ncall poll {"group": "g1"}')
+    names = [f"result of line {n}, {third if n == 3 else 'stored'}" for n in range(2, 9)]
+    found = differences(steps, dict.fromkeys(names, "1"), dict.fromkeys(names, "0"), INTENDED)
+    assert [one.line for one in found] == lines
 
 
 @pytest.mark.parametrize(("results", "counts"), [("bbbb", True), ("babb", False), ("bbba", False)])

@@ -10,18 +10,18 @@ from typing import Any
 import ledgermq
 from ledgermq import Admin, MessageExt
 from tests.stories.model import Measurements
-from tests.stories.programs import mqadmin, own, read_queues
+from tests.stories.programs import cluster, mqadmin, own, read_queues
 from tests.stories.story import WITH_HANDLER, Step
 
-from . import sends
-from .generator import ACROSS_FAULT_S
+from . import limits, sends
 from .other_workers import OtherWorker, call_grpc
 from .transcript import Transcript, client, fields, number
-from .worker import FOREVER_S, QUIET_S, Worker, lane_of
+from .worker import ACROSS_FAULT_S, FAR_S, FOREVER_S, QUIET_S, Worker, lane_of
 
 # They can give running workers messages.
-_FEEDING = ("send", "arrive", "work", "redeliver", "seek", "skip", "subscribe")
-_READING = ("read", "offsets", "letters", "query", "health", "user", "request", "begin", "end")
+_FEEDING = ("send", "arrive", "work", "redeliver", "skip", "subscribe")
+_READING = ("read", "offsets", "letters", "query", "health")
+_ASIDES = ("user", "request", "limits", "begin", "end")
 _DELAYS = ("delay", "timedelta", "deliver_at", "delay_level")
 _LEASE_S = 3
 # Keys of mqadmin's JSON whose values differ from run to run.
@@ -29,20 +29,21 @@ _VOLATILE = re.compile(r"(?i)time(?!s$)|addr|host|tps|msg_?id|commit_?log|physic
 
 
 class Script:
-    def __init__(self, admin: Admin, cluster: str, measurements: Measurements) -> None:
-        self._admin, self._cluster, self._out = admin, cluster, Transcript(measurements)
+    def __init__(self, admin: Admin, measurements: Measurements) -> None:
+        self._admin, self._out = admin, Transcript(measurements)
         self._workers: dict[str, Worker | OtherWorker] = {}
         self._groups: set[str] = set()
         self._replayed: set[str] = set()
         # Until the call `arrive`: when the delays across the fault end.
         self._due_s = 0.0
         self._undecided: list[asyncio.Task[None]] = []
+        self._is_ending = asyncio.Event()
 
     async def take(self, step: Step, line: int) -> None:
         """Make a call, let the workers finish, and read the lag of the other consumer groups."""
         out, arguments = self._out, json.loads(step.arguments)
         out.line, group = line, arguments.get("group")
-        if step.name == "work" or step.name not in (*_FEEDING, *_READING):
+        if step.name == "work" or step.name not in (*_FEEDING, *_READING, *_ASIDES, "seek"):
             for name in [name for name in self._workers if group in {name, None}]:
                 await self._workers.pop(name).stop()
                 await asyncio.sleep(0.5)  # for the messages that it has returned
@@ -56,7 +57,7 @@ class Script:
             await asyncio.gather(*(worker.settle(self._ping) for worker in self._workers.values()))
         out.add_time("duration", step.name, time.time() - begin_s)
         self._groups |= {group} - {None}
-        if step.name not in _READING:
+        if step.name not in (*_READING, *_ASIDES):
             for name in sorted(self._groups - self._workers.keys()):
                 await self._add_lag(name, "after")
 
@@ -87,7 +88,9 @@ class Script:
             await self._admin.offsets(own(topic)),
             sum(options.get(n, 0) for n in _DELAYS),
         )
-        if "grpc" in producer:
+        if via == "mqadmin":
+            await sends.send_with_mqadmin(min(before), values)
+        elif "grpc" in producer:
             await call_grpc("send", self._out, own(topic), via, values, options)
         else:
             await sends.send(self._out, own(topic), via, values, dict(producer), options)
@@ -114,17 +117,19 @@ class Script:
             self._out.add("by id", found and self._out.view(found))
 
     async def begin(self, threads: bool) -> None:
-        """Open a transaction until `end`. It ends at no fixed time, so it has its own topic."""
+        """Open transactions until `end`. Their own topic keeps their times out of the results."""
         await self._admin.create_topic(topic := own("T9"), queues=1)
-        work = sends.send_undecided(topic, asked := asyncio.Event(), threads=threads)
-        self._undecided.append(asyncio.create_task(work))
+        undecided = sends.send_undecided(topic, asked := asyncio.Event(), threads=threads)
+        works = undecided, sends.send_slowly(topic, self._is_ending)
+        self._undecided += map(asyncio.create_task, works)
         await asked.wait()
 
     async def end(self) -> None:
+        self._is_ending.set()
         await asyncio.gather(*self._undecided)
         ends = await self._admin.offsets(own("T9"))
         stored = await read_queues({queue: range(end) for queue, end in ends.items()})
-        self._out.add("stored", [*map(self._out.view, stored)])
+        self._out.add("stored", sorted(map(self._out.view, stored), key=str))
 
     async def arrive(self, topic: str) -> None:
         """Wait for the messages whose delay has spanned the fault, and read the whole topic."""
@@ -170,6 +175,12 @@ class Script:
             self._out.add("reply", reply.body.decode() == body.upper())
         await echo
 
+    async def limits(self, producer: Any, sends: list[dict[str, Any]]) -> None:
+        async with client("Producer", "shop", **producer) as sender:
+            for n, arguments in enumerate(sends):
+                with self._out.errors(f"send {n}"):
+                    self._out.add(f"send {n}", await limits.send(sender, self._admin, **arguments))
+
     # --- consumers ----------------------------------------------------------------------------
 
     def _consumer(self, group: str, topics: dict[str, str], **options: Any) -> dict[str, Any]:
@@ -184,12 +195,13 @@ class Script:
         self._workers[worker.group] = worker
 
     async def seek(self, group: str, topic: str, to: str, via: str) -> None:
-        """Move a consumer group while its worker runs."""
+        """Move a consumer group while its worker runs; the next send shows the result."""
         consumer: Any = group in self._workers and self._workers[group].consumer
         if via == "member" and hasattr(consumer, "seek"):
             await consumer.seek(self._out.moment(to))
         else:
             await self.reset(group, topic, to)
+        await asyncio.sleep(QUIET_S)
 
     async def subscribe(self, group: str, key: str, drop: str, **options: Any) -> None:
         if (worker := self._workers.get(group)) and worker.consumer:
@@ -222,7 +234,8 @@ class Script:
 
     async def _give_back(self, consumer: Any, kept: list[MessageExt], then: str) -> None:
         for message in kept:
-            seconds = 0 if then.endswith("now") else _LEASE_S
+            special = {"now": 0, "far": FAR_S - number(message) % 7}
+            seconds = special.get(then.rsplit(maxsplit=1)[-1], _LEASE_S)
             await consumer.change_invisible(message, seconds, failed=then.startswith("fail"))
         if then.endswith("ack"):
             await consumer.ack(*kept)
@@ -232,7 +245,7 @@ class Script:
                 found = await consumer.receive(max=1, timeout=2 * _LEASE_S, invisible=_LEASE_S)
                 self._out.add(f"return {attempt}", [*map(self._out.view, found)])
                 self._out.add_time("lease", f"return {attempt}", time.monotonic() - begin_s)
-        await asyncio.sleep(seconds + QUIET_S)
+        await asyncio.sleep(min(seconds, _LEASE_S) + QUIET_S)
 
     async def grpc(self, bad: list[int], times: int, **options: Any) -> None:
         await call_grpc("receive", self._out, self._consumer(**options), bad, times)
@@ -270,6 +283,7 @@ class Script:
             await self._admin.delete_topic(own(topic))
             self._out.add("listed", own(topic) in await self._admin.topics())
         await self._admin.create_topic(own(topic), **options)
+        await asyncio.sleep(1)  # for the registration of each broker group
         settings = await self._admin.settings(own(topic))
         names = "queues read_queues writable readable attributes"
         self._out.add("settings", {broker: fields(one, names) for broker, one in settings.items()})
@@ -311,11 +325,13 @@ class Script:
             self._replayed |= {one.message.offset_msg_id for one in found}
         self._out.add("count", len(await self._admin.redeliver(found)))
 
-    async def skip(self, group: str) -> None:
+    async def skip(self, group: str, via: str) -> None:
         """Skip a stuck key; the same call must then skip nothing more."""
         keys = [one for one in await self._admin.stuck_keys(own(group)) if one.failures]
         keys.sort(key=lambda one: (one.queue, one.offset))
         self._out.add("keys", [fields(k, "key queue offset waiting failures error") for k in keys])
+        for one in keys[:1] * (via == "mqadmin"):
+            await mqadmin("skipKey", "-g", own(group), "-t", one.topic, "-k", one.key, "--yes")
         for one in keys[:1] * 2:
             skipped = await self._admin.skip_key(own(group), one.topic, one.key, offset=one.offset)
             self._out.add("skipped", skipped == one.message_id)
@@ -330,7 +346,10 @@ class Script:
 
     async def change(self, words: str) -> str:
         """Run `mqadmin`; "id:7" is the id of a message."""
-        names = {"CLUSTER": self._cluster} | {f"id:{n}": v for n, v in self._out.ids.items()}
+        broker = "RaftNode00" if cluster() == "RaftCluster" else "broker-a"
+        names = {"CLUSTER": cluster(), "BROKER": broker} | {
+            f"id:{n}": v for n, v in self._out.ids.items()
+        }
         words = re.sub(r"\b[Tg]\d\b", lambda found: own(found[0]), words)
         return await mqadmin(*(names.get(w) or self._out.moment(w) for w in words.split()))
 

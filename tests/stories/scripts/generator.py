@@ -6,9 +6,10 @@ from typing import Any
 
 from tests.stories.story import RAFT_DEPLOYMENTS, Step
 
+from .limits import draw_send
 from .sends import labels
+from .worker import ACROSS_FAULT_S
 
-ACROSS_FAULT_S = 35
 _TURNS = 4
 _POLICY = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000,2000]}}'
 _KEYS = ("k0", "k1", "k2")
@@ -41,6 +42,7 @@ def write_script(random: Random, start: Step, fault: Step) -> list[Step]:
         writer.work(group, [])
         writer.call("redeliver", group=group, replays=True)
     writer.call("rest")
+    writer.add_asides()
     writer.call("end")
     return writer.steps
 
@@ -61,6 +63,8 @@ class _Writer:
         )
         self._queues = {name: 4 if self._type == "PRIORITY" else pick(1, 1, 2, 3) for name in names}
         self._count = 0
+        # The labels of the calls among which delayed messages arrive at no fixed place.
+        self._unsteady = range(0)
         # A gRPC consumer does not show queues, so each key must stay in one.
         self._same_queues = {"message_group_topics": True} if self.has_grpc else {}
         # The first message that each consumer group has probably not finished, and its bad ones.
@@ -102,6 +106,8 @@ class _Writer:
             self.work(group, self._draw_bad(group), lasts=True)
             self._pick(self._move, self._move, self._change)(group)
         self._consume(group)
+        if self._type == "LITE":
+            self._feed(group)
         for _ in range(self._pick(1, 2, 3)):
             self._pick(self._look, self._feed, self._change, self._move)(group)
 
@@ -110,15 +116,16 @@ class _Writer:
         self.call("rest")
         self._send("send_many")
         self.work("g1", self._draw_bad("g1"), lasts=True)
-        if self._one_in(2):
-            self._health("g1")
+        self._health("g1")
         if self._one_in(2) and not self.has_grpc:
             self.call("rest")
-        if not self.has_grpc and self._type != "LITE" and self._one_in(2):
+        if is_killed := not self.has_grpc and self._type != "LITE" and self._one_in(2):
             self._work_until_killed("g2", self._draw_bad("g2"))
         self.steps.append(Step("meet"))
         self.call("begin", threads=self._one_in(3))
         self.call("rest", group="g2")
+        if not (is_killed or self._is_fifo("g2")):
+            self._defer("g2")
         for via in "send", "recall", "commit":
             options = self._destination("T1", via) | {"delay": ACROSS_FAULT_S}
             self.call(
@@ -129,14 +136,29 @@ class _Writer:
                 producer=self._same_queues,
                 **options,
             )
+        first = len(self.steps)
         self.steps += fault, Step("restart", "proxy")
         self.work("g2", [])
         self.call("arrive", topic="T1")
+        self._unsteady = range(first - 1, len(self.steps))
         self.call("topic", topic="T1")
         self.call("group", group="g1")
         for look in self._read, self._letters, self._query:
             look("g1")
         self._send()
+
+    def _defer(self, group: str) -> None:
+        """Leave messages that return after the fault."""
+        self._send("send_many")
+        bad = self._draw_bad(group)
+        if self._pops[group] and self._one_in(2):
+            then = self._pick("fail far", "extend far")
+            self.call("receive", **self._member(group), bad=bad, then=then, most=1)
+        else:
+            kind = "SimpleConsumer" if self._pops[group] else "Consumer"
+            handler = {"bad": bad, "trouble": "far"}
+            self.call("work", kind=kind, handler=handler, **self._member(group))
+            self.call("rest", group=group)
 
     def _numbers(self, count: int) -> list[int]:
         self._count += count
@@ -155,6 +177,7 @@ class _Writer:
 
     def _time(self, unit: str = "") -> str:
         label = self.random.randint(self._pick(1, len(self.steps) - 6), len(self.steps))
+        label = self._unsteady.start if label in self._unsteady else label
         return f"{unit or self._pick('ms', 'time')}:{label}"
 
     def _place(self, unit: str = "") -> str:
@@ -197,6 +220,9 @@ class _Writer:
             return
         via = via or pick(*_SENDS * 2, pick("oneway", "rollback", "checked", "denied"), "recall")
         options, count = self._destination(topic, via), pick(1, 3, 7)
+        if via == "send" and {*options} <= {"queue"} and self._type == "MIXED" and self._one_in(2):
+            self.call("send", topic=topic, via="mqadmin", numbers=self._numbers(count))
+            return
         if via in {"send_many", "send_batch"}:
             count, is_many = pick(2, 9, 9, 14, 14, 40, 70), via == "send_many"
             shared = labels(self._count) if is_many else {"tag": "a"}
@@ -274,6 +300,11 @@ class _Writer:
         if self.has_grpc and self._type != "LITE" and self._one_in(3):
             options = self.groups[group] | ({"ordered": True} if is_ordered else {})
             self.call("grpc", **options, bad=some[:3], times=pick(0, 1, 3))
+        elif self._has_java and self._type == "MIXED" and not is_ordered and self._one_in(3):
+            kind = "javapop" if self._pops[group] else pick("javapull", "javacast")
+            options = self.groups[group] | {"start": pick("earliest", "latest")}
+            self.call("work", kind=kind, handler={"bad": []}, **options)
+            self.call("rest", group=group)
         elif self._is_fifo(group) or not self._one_in(2 if self._type == "PRIORITY" else 3):
             self.work(group, some)
         elif self._pops[group]:
@@ -311,7 +342,7 @@ class _Writer:
         handler = {"bad": bad, "times": pick(1, 2, 3), "trouble": "hang" if lasts else "error"}
         if self._is_fifo(group) or (self.has_grpc and bad and self._one_in(2)):
             kind = "grpc"
-        elif self._has_java and kind == "Consumer" and bad and not lasts and self._one_in(3):
+        elif self._has_java and kind == "Consumer" and bad and not lasts and self._one_in(2):
             kind, options["start"] = "java", pick("earliest", "latest")
             options |= {"max_retries": pick(0, 1, 2, 16)}
         else:
@@ -342,7 +373,7 @@ class _Writer:
             options |= self._some(2, concurrency=(1, 3))
             if kind == "Consumer":
                 options |= self._some(6, max_cached_messages=4, max_cached_bytes=10_000)
-                is_plain = not {"batch", "threads"} & {*handler, *options} and trouble == "error"
+                is_plain = "batch" not in handler and trouble == "error"
                 kind = pick(kind, "loop") if is_plain else kind
         needs: dict[str, dict[str, Any]] = {
             "timeout hang": {"handler_timeout": 2},
@@ -350,15 +381,17 @@ class _Writer:
             "caught": {"hooks": True},
             "unreadable": {"deserializer": True, "max_retries": 1, "retry_delay": 0.1},
         }
-        options |= needs.get(trouble, {}) | {"drain_timeout": 0.5}
+        options |= (
+            self._some(2, handler_timeout=600) | needs.get(trouble, {}) | {"drain_timeout": 0.5}
+        )
         self.call("work", kind=kind, handler=handler, **options)
         if trouble == "stuck" and kind == "SimpleConsumer" and {"ordered", "keys"} & {*options}:
-            self.call("skip", group=group)
+            self.call("skip", group=group, via=pick("admin", "mqadmin"))
 
     # --- the operator -------------------------------------------------------------------------
 
     def _look(self, group: str) -> None:
-        self._pick(self._read, self._letters, self._query, self._health, self._aside)(group)
+        self._pick(self._read, self._letters, self._query, self._health)(group)
 
     def _read(self, _group: str) -> None:
         pick, topic = self._pick, self._pick(*self._queues)
@@ -375,26 +408,29 @@ class _Writer:
 
     def _query(self, _group: str) -> None:
         pick = self._pick
-        span = pick("", f"-b {self._time('ms')}", f"-e {self._time('ms')}")
-        words = pick(
-            f"queryMsgByKey -k {pick('order1', 'id2', 'id5')} -m 999 {span}",
+        spans = [pick("", f"-b {self._time('ms')}", f"-e {self._time('ms')}") for _ in range(3)]
+        tags, queue = pick("*", "a||b", "Aa"), f"-b BROKER -i 0 -o {pick(0, 1, 5)}"
+        commands = (
+            f"queryMsgByKey -k {pick('order1', 'id2', 'id5')} -m 999 {spans[0]}",
             f"queryMsgByUniqueKey -i id:{self.random.randrange(self._count)}",
-            f"printMsg -s {pick('*', 'a||b', 'Aa')} {span}",
+            f"queryMsgByOffset {queue}",
+            f"printMsg -s {tags} {spans[1]}",
+            f"printMsgByQueue -a BROKER -i 0 -p true -d true -s {tags} {spans[2]}",
+            f"consumeMessage {pick(f'-c 3 {queue}', '-c 999 -s ' + self._time('ms'))}",
             "topicStatus",
+            "topicRoute -l",
         )
-        self.call("query", words=f"{words} -t {pick(*self._queues)}")
+        for words in self.random.sample(commands, 4):
+            self.call("query", words=f"{words} -t {pick(*self._queues)}")
 
-    def _aside(self, _group: str) -> None:
+    def add_asides(self) -> None:
         """These calls do not depend on the script's topics."""
-        if self._one_in(2):
-            self.call(
-                "request",
-                size=self._pick(1, 9000),
-                producer=self._producer(),
-                **self._some(2, key="k"),
-            )
-        else:
-            self.call("user", changes=[self._user_change() for _ in range(6)])
+        size, key = self._pick(1, 9000), self._some(2, key="k")
+        self.call("request", size=size, producer=self._producer(), **key)
+        self.call("user", changes=[self._user_change() for _ in range(6)])
+        self.call(
+            "limits", producer=self._producer(), sends=[draw_send(self.random) for _ in range(8)]
+        )
 
     def _health(self, group: str) -> None:
         """The offsets of a filter move only when a held request ends, so at no fixed time."""
@@ -426,10 +462,10 @@ class _Writer:
                 drop=self._pick("k9", *_KEYS),
                 **start,
             )
-        elif not self._pops[group] and self._one_in(2):  # a held pop does not notice a reset
-            self.call(
-                "seek", group=group, topic="T1", to=self._place(), via=self._pick("member", "admin")
-            )
+        elif self._one_in(2):
+            via = self._pick("member", "admin")
+            self.call("seek", group=group, topic="T1", to=self._place(), via=via)
+            self._send("send")  # only a message ends a held pop
         else:
             self.call("redeliver", group=group, replays=not self._one_in(3))
 
@@ -470,8 +506,9 @@ class _Writer:
                 self.call("change", words=f"updateTopic -c CLUSTER -t {topic} {words}")
                 self.call("topic", topic=topic)
             case 4 | 5:
-                words = pick("-r 1", "-d true", "-s true", "--attributes +health.max.wait=2h")
-                self.call("change", words=f"updateSubGroup -c CLUSTER -g {group} {words}")
+                changes = "-r 1", "-d true", "-s true", "--attributes +health.max.wait=2h"
+                for words in self.random.sample(changes, 2):
+                    self.call("change", words=f"updateSubGroup -c CLUSTER -g {group} {words}")
                 self.call("group", group=group)
             case 6:
                 self.call("rest", group=group)

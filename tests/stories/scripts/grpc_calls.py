@@ -6,6 +6,7 @@ import time
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import chain, repeat
 from typing import Any
 
 from tests.stories import grpc_program
@@ -20,6 +21,7 @@ from .worker import FOREVER_S
 rocketmq = vars(grpc_program)["rocketmq"]
 _FIELDS = "topic tag message_group lite_topic priority delivery_attempt message_type corrupted"
 _SQL = 2
+_LEASE_S, _QUIET_S = 10, 5
 
 
 @contextmanager
@@ -86,22 +88,28 @@ def _subscription(options: dict[str, Any]) -> dict[str, Any]:
 
 def receive(out: Transcript, options: dict[str, Any], bad: list[int], times: int) -> None:
     """Take all messages. Return a bad one `times` times; with 0, extend its lease and work on."""
-    seen, empty = [], 0
+    seen, most = list[str](), 1 if "ordered" in options else 16
     made = rocketmq.SimpleConsumer(CONFIG, options["group"], _subscription(options), 1)
+    works_s = chain([_LEASE_S + 1], repeat(3))  # the first work outlasts the lease of `receive`
     with _running(made) as consumer:
-        while empty < 4:
-            messages = consumer.receive(1 if "ordered" in options else 16, FOREVER_S)
-            empty = 0 if messages else empty + 1
+        # With several queues, an empty response says nothing about the others.
+        end_s = time.monotonic() + _QUIET_S
+        while time.monotonic() < end_s:
+            kept, messages = [], consumer.receive(most, _LEASE_S)
+            seen += (_view(out, one) for one in messages[:most])
             for one in messages:
-                seen.append(_view(out, one))
                 if number(one) in bad and one.delivery_attempt <= times:
                     consumer.change_invisible_duration(one, 1)
-                    continue
-                if number(one) in bad and not times:
+                elif number(one) in bad and not times:
                     for seconds in 2, FOREVER_S:
                         consumer.change_invisible_duration(one, seconds)
-                    time.sleep(3)
+                    kept.append(one)
+                else:
+                    consumer.ack(one)
+            time.sleep(next(works_s) if kept else 0)
+            for one in kept:
                 consumer.ack(one)
+            end_s = time.monotonic() + _QUIET_S if messages else end_s
     out.add("received", sorted(seen))
 
 

@@ -6,10 +6,11 @@ import time
 from collections import defaultdict
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from typing import Any
 
-from tests.stories.programs import java_member, program
+from tests.stories.programs import cluster, java_member, mqadmin, program
 
 from .transcript import Transcript
 from .worker import Ping, until_quiet
@@ -49,11 +50,17 @@ class OtherWorker:
             stack.push_async_callback(asyncio.to_thread, stop)
             self._busy_s = time.monotonic() + _QUIET_S  # it has no queues yet
             return
-        if kind == "java":
+        if kind.startswith("java"):
             ((topic, tags), *_), order = options["topics"].items(), options.get("ordered", "none")
             wanted = f"sql:{options['sql']}" if "sql" in options else tags
             failures = ",".join(map(str, self.bad)), self.times, options.get("max_retries", 16)
             words = options["group"], topic, wanted, kind, order, options["start"], *failures
+            if kind == "javapop":
+                mode = partial(
+                    mqadmin, "setConsumeMode", "-c", cluster(), "-t", topic, "-g", words[0]
+                )
+                await mode("-m", "POP")
+                stack.push_async_callback(mode, "-m", "PULL")
             lines, stop = await stack.enter_async_context(java_member(*words))
         else:
             arguments = kind.removeprefix("killed "), json.dumps(options), *map(str, self.bad)

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 import ledgermq
+from tests.stories.programs import mqadmin
 
 from .transcript import Transcript, client, fields, to_datetime
 
@@ -69,6 +70,23 @@ async def send(
             out.add("places", [sent and (sent.queue, sent.queue_offset) for sent in results])
         out.add("stats", fields(sender.stats, "sent failed in_flight"))
         await asyncio.sleep(10 * (via in {"checked", "denied"}))
+
+
+async def send_with_mqadmin(queue: ledgermq.MessageQueue, values: list[Any]) -> None:
+    for value in values:
+        place = "-t", queue.topic, "-b", queue.broker_name, "-i", queue.queue_id
+        own = labels(value[0])
+        rest = "-p", json.dumps(value), "-c", own["tag"] or "c", "-k", " ".join(own["keys"]) or "id"
+        await mqadmin("sendMessage", *place, *rest)
+
+
+async def send_slowly(topic: str, ending: asyncio.Event) -> None:
+    """Keep two blocks open; then commit one, and roll the other back. No check knows an outcome."""
+    async with client("TransactionProducer", f"till-{topic}", check=lambda _: None) as sender:
+        async with sender.begin(topic, "[-3]"), sender.begin(topic, "[-4]") as cancelled:
+            await ending.wait()
+            cancelled.rollback()
+        await asyncio.sleep(2)
 
 
 async def send_undecided(topic: str, asked: asyncio.Event, *, threads: bool) -> None:

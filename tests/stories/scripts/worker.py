@@ -19,7 +19,8 @@ QUIET_S = 2
 # Longer than a script.
 FOREVER_S = 1200
 _DELAY_S = 1.5
-
+# Delays, and the somewhat shorter retries, that end after the fault.
+ACROSS_FAULT_S, FAR_S = 35, 30
 
 Ping = Callable[[], Awaitable[object]]
 
@@ -67,15 +68,11 @@ class Worker(ledgermq.Hooks):
         made = client("Consumer" if kind == "loop" else kind, **self._options)
         self.consumer = await self._stack.enter_async_context(made)
         self._start_s = time.monotonic()
-        loop = asyncio.get_running_loop()
-
-        def blocking(got: Any) -> Any:
-            return asyncio.run_coroutine_threadsafe(self._handle(got), loop).result()
-
-        handler: Any = blocking if "threads" in options else self._handle
+        self._event_loop = asyncio.get_running_loop()
+        handler: Any = self._handle_blocking if "threads" in options else self._handle
         if self.batch:
             handler = ledgermq.BatchHandler(handler, max_size=self.batch, max_wait=0.1)
-        self._task = loop.create_task(
+        self._task = asyncio.create_task(
             self._loop() if kind == "loop" else self.consumer.run(handler)
         )
 
@@ -118,11 +115,30 @@ class Worker(ledgermq.Hooks):
         self._busy_s = max(self._busy_s, time.monotonic() + seconds)
 
     async def _loop(self) -> None:
+        """Leave the loop at each bad message: by an exception, and at last by `return`."""
+
+        def has_left_blocking() -> bool:
+            for message in self.consumer.__iter__():
+                self._handle_blocking(message)
+                if number(message) in self.bad:
+                    return True
+            return False
+
+        async def has_left() -> bool:
+            async for message in self.consumer:
+                await self._handle(message)
+                if number(message) in self.bad:
+                    return True
+            return False
+
+        is_blocking = "threads" in self._options
         while True:
             with suppress(ValueError):
-                async for message in self.consumer:
-                    await self._handle(message)
-                return
+                if not await (asyncio.to_thread(has_left_blocking) if is_blocking else has_left()):
+                    return
+
+    def _handle_blocking(self, got: Any) -> Exception | None:
+        return asyncio.run_coroutine_threadsafe(self._handle(got), self._event_loop).result()
 
     async def _handle(self, got: Any) -> Exception | None:
         messages = got if self.batch else [got]
@@ -157,7 +173,8 @@ class Worker(ledgermq.Hooks):
 
     async def _fail(self, bad: list[MessageExt], messages: list[MessageExt]) -> Exception | None:  # noqa: C901
         backoff_s = self._options.get("retry_delay", 1) * 2 ** bad[0].reconsume_times
-        self._stay_busy(backoff_s + self._options.get("handler_timeout", 0))
+        timeout_s = self._options["handler_timeout"] if self.trouble == "timeout hang" else 0
+        self._stay_busy(backoff_s + timeout_s)
         is_recent, named = hasattr(ledgermq, "Pause"), dict[str, Any]()
         if self.trouble.startswith("named") and is_recent:
             named, lanes = {"messages": bad}, set[str]()
@@ -183,9 +200,11 @@ class Worker(ledgermq.Hooks):
                 return ledgermq.Reject("no order", **named)
             case "retry" if named or not self.batch:
                 return ledgermq.Retry(**named)
-            case "later" | "stuck":
+            case "later" | "far" | "stuck":
                 self._stay_busy(_DELAY_S)
-                return ledgermq.Retry(_DELAY_S if self.trouble == "later" else FOREVER_S)
+                return ledgermq.Retry(
+                    {"later": _DELAY_S, "far": FAR_S}.get(self.trouble, FOREVER_S)
+                )
             case "retry":  # an error about data, whose dead letter reads like that of a `Retry`
                 return type("Retry", (ValueError,), {})(ledgermq.Retry())  # type: ignore[no-any-return]
             case "error" | "caught":
@@ -198,5 +217,6 @@ def lane_of(message: MessageExt, options: dict[str, Any], out: Transcript) -> st
     is_copy = not out.is_first_id(number(message), message.msg_id)
     if is_copy or not {"ordered", "order_by", "keys"} & {*options}:
         return ""
-    key = message.tag if "order_by" in options else message.key
+    # Without an ordering key, `key` is the first search key.
+    key = message.tag if "order_by" in options else message.key * (message.key not in message.keys)
     return f"{message.topic} {message.broker_name} {message.queue_id} {key}"
