@@ -68,6 +68,10 @@ class Subscription:
         """Return whether the subscription includes this tag; brokers compare only its hash."""
         return not self.tags or tag in self.tags
 
+    def is_false_match(self, tag: str | None) -> bool:
+        """Return whether brokers take a tag for a subscribed one, because of an equal hash."""
+        return not self.wants(tag) and java_hash(tag or "") in map(java_hash, self.tags)
+
     def to_data(self) -> SubscriptionData:
         """Return the subscription in the format of heartbeats."""
         tags = tuple(sorted(self.tags))

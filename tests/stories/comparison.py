@@ -58,6 +58,11 @@ INTENDED = (
         r'"(stuck|keep)"[\s\S]*call group.*anew',
         "with the name of a deleted one got its leased and retried messages twice",
     ),
+    Intended(
+        rf"{_PROGRESS}|result of line \d+, (letters|count)",
+        r'(receive|SimpleConsumer").*"T\d": "[^"]*(Aa|BB)',
+        "never settled a message whose tag had the hash of a subscribed one",
+    ),
 )
 
 

@@ -9,9 +9,25 @@ import pytest
 
 from ledgermq import SimpleConsumer, sync
 from ledgermq.client.consumer.pop import admission, pops
+from tests.integration.broker.health.test_backlog import Site, site
 from tests.support import until
 
 from .test_ordered_workers import opened, running
+
+__all__ = ["site"]
+
+
+async def test_a_tag_with_the_hash_of_a_subscribed_one_leaves_no_lag(site: Site) -> None:
+    async def has_no_lag() -> bool:
+        return not any(queue.lag for queue in await site.admin.lag("jobs"))
+
+    for tag in "Aa", "BB":
+        await site.producer.send("Orders", tag, tag=tag, key="k")
+    async with SimpleConsumer("jobs", {"Orders": "BB"}, site.where, start="earliest") as consumer:
+        (message,) = await until(consumer.receive)
+        assert message.body == b"BB"
+        await consumer.ack(message)
+        await until(has_no_lag)
 
 
 async def test_a_close_releases_the_response_of_its_last_pop(tmp_path: Path) -> None:
