@@ -105,8 +105,7 @@ class Member:
                 try:
                     await self._handle(messages)
                 except ledgermq.Retry:
-                    for message in messages:
-                        await consumer.change_invisible(message, 0.2)
+                    await asyncio.gather(*(consumer.change_invisible(m, 0.2) for m in messages))
                 else:
                     await (consumer.commit() if polls else consumer.ack(*messages))
 
@@ -139,7 +138,7 @@ class Member:
         bodies = [one.body.decode() for one in (got if isinstance(got, list) else [got])]
         error = self._error(bodies) if self._step.kind in WITH_HANDLER else None
         bad = [b for b in bodies if self._failures[b] < 3 - zlib.crc32(b.encode()) % 15]
-        # After each failure, `receive` returns all its messages one by one, which takes long.
+        # After each failure, `receive` returns all its messages, which takes long.
         has_recovered = self._step.kind == "receive" and self._failures.total() >= _RECEIVE_FAILURES
         if error or (bad and self._step.handler == "failing" and not has_recovered):
             self._failures.update(bad)

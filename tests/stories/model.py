@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from .exceptions import LITE_BACKLOG, SPLIT_NAME, Manual, Refusal
 from .story import (
     CANCELLED,
@@ -114,6 +116,11 @@ class Progress:
 
     def wants(self, sent: Sent) -> bool:
         return any(g.wants(sent.step) and sent.begin_s >= s for g, s in self.since_s.items())
+
+    def narrow(self, tags: str) -> None:
+        """A deploy drops the other tags; if a later one adds them again, they begin anew."""
+        newest_first = sorted(self.since_s.items(), key=lambda pair: -pair[1])
+        self.since_s = {replace(group, tags=tags): s for group, s in newest_first}
 
     def add(self, bodies: Iterable[str], now_s: float) -> None:
         for body in bodies:

@@ -179,6 +179,8 @@ class Player:
         """Replace each member in turn; both run for `seconds`."""
         if step.tags != "*":
             await self._set_attribute(step.name, "+filter.conflict=wait")
+        if step.via == "drop":
+            self._model.progress[step.name].narrow(self._story.groups[step.name].tags)
         for member in self._story.members_of(step.name):
             old, running = self._members[member.name]
             await self.join(member)

@@ -123,6 +123,15 @@ def test_a_late_failover_repeats_only_the_messages_of_a_hand_over(stop_s: int, r
     assert ", ".join(dict(model.judge_group("g", Counter("1")))) == rules
 
 
+def test_a_tag_that_returns_is_wanted_from_then_on() -> None:
+    group, *sends = parse("group g topics=T tags=a||b\nsend T\nsend T tag=b")
+    progress = Progress({group: 0})
+    progress.narrow("a")
+    progress.since_s[group] = 10
+    wanted = [progress.wants(Sent(send, "1", None, at_s)) for at_s in (5, 15) for send in sends]
+    assert wanted == [True, False, True, True]
+
+
 def test_shrinking_keeps_only_the_steps_and_options_that_the_failure_needs() -> None:
     steps = parse(STORY.replace("tag=b", "tag=b count=40 equal=True"))
     shrunk = shrink_story(steps, lambda some: any(step.equal for step in some))
