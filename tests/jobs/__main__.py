@@ -66,12 +66,17 @@ class Suite:
         jobs.sort(key=lambda job: (job.load is Load.ALONE, -self._expected_s.get(job.name, 0)))
         return sorted(jobs, key=lambda job: job.name != "stories/fresh")
 
+    def estimate_s(self, jobs: list[Job], cores: int) -> int:
+        """Return how long jobs take together, by their latest results."""
+        cpu_s = {name: result.cpu_seconds for name, result in self.latest.items()}
+        return estimate_s(jobs, self._expected_s, cpu_s, cores)
+
     def announce(self, jobs: list[Job], lists: bool) -> None:
         """Print the computed time of jobs; with `lists` also each job, and exit."""
         for job in jobs if lists else ():
             latest = "  ".join(map(str, self.latest.get(job.name, ())[1:]))
             click.echo(f"{job.name:56} {'soak' if job.is_soak else 'release':7}  {latest}")
-        minutes = math.ceil(estimate_s(jobs, self._expected_s, self._cores) / 60)
+        minutes = math.ceil(self.estimate_s(jobs, self._cores) / 60)
         click.echo(f"{len(jobs)} jobs, about {minutes} minutes; logs are in {LOGS}")
         if lists:
             sys.exit()

@@ -59,8 +59,13 @@ def next_job(waiting: Sequence[Job], running: Sequence[Job], cores: int) -> Job 
     return next((job for job in waiting if job.load in fitting), None)
 
 
-def estimate_s(jobs: Sequence[Job], expected_s: Mapping[str, int], cores: int) -> int:
-    """Return how long these jobs take together: by their schedule, or by their CPU time."""
+def estimate_s(
+    jobs: Sequence[Job], expected_s: Mapping[str, int], cpu_s: Mapping[str, int], cores: int
+) -> int:
+    """Return how long these jobs take together: by their schedule, or by their CPU time.
+
+    `cpu_s` counts only for jobs that compute. The others have servers, whose time it lacks.
+    """
     waiting, now_s = list(jobs), 0
     ends: list[tuple[int, Job]] = []
     while waiting or ends:
@@ -71,4 +76,9 @@ def estimate_s(jobs: Sequence[Job], expected_s: Mapping[str, int], cores: int) -
         now_s, _ = ends.pop(0)
     usable = _USABLE * cores
     used = {Load.WAITS: _WAITING_CORES, Load.COMPUTES: 1, Load.ALONE: usable}
-    return max(now_s, round(sum(expected_s.get(j.name, 0) * used[j.load] for j in jobs) / usable))
+    work_s = (
+        (job.load is Load.COMPUTES and cpu_s.get(job.name))
+        or expected_s.get(job.name, 0) * used[job.load]
+        for job in jobs
+    )
+    return max(now_s, round(sum(work_s) / usable))

@@ -108,8 +108,10 @@ def test_an_exceeded_time_is_recorded_and_its_repetition_decides(suite):
 def test_estimates_the_time_of_jobs_that_share_the_cores():
     jobs = [job("a", load=Load.WAITS), job("b", load=Load.WAITS), job("c", load=Load.WAITS)]
     expected_s = {"a": 10, "b": 25, "c": 20, "alone": 7}
-    assert estimate_s([*jobs, job("alone"), job("never run")], expected_s, cores=2) == 32
-    assert estimate_s(jobs, dict.fromkeys("abc", 100), cores=2) == 115
+    assert estimate_s([*jobs, job("alone"), job("never run")], expected_s, {}, cores=2) == 32
+    assert estimate_s(jobs, dict.fromkeys("abc", 100), {"a": 1}, cores=2) == 115
+    starved = [*jobs[:2], job("c", load=Load.COMPUTES)]
+    assert estimate_s(starved, dict.fromkeys("abc", 100), {"c": 57}, cores=2) == 110
 
 
 def test_takes_failed_jobs_first_then_the_oldest_and_keeps_to_its_minutes(suite):
@@ -137,8 +139,9 @@ def test_the_release_check_has_every_kind_of_job_and_fits_into_its_time(monkeypa
     def kinds(some):
         return {re.sub(r"(?<=\.py)/.*|^(?!tests)([^/]*)/.*", r"\1", job.name) for job in some}
 
-    assert kinds(jobs) == kinds(suite.jobs)
-    assert estimate_s(jobs, {n: r.seconds for n, r in suite.latest.items()}, cores=2) <= 90 * 60
+    # One test of the emulated machine takes up to 50 minutes.
+    assert kinds(jobs) == {kind for kind in kinds(suite.jobs) if "/guest/" not in kind}
+    assert suite.estimate_s(jobs, cores=2) <= 90 * 60
 
 
 def test_a_skipped_test_makes_its_job_count_as_not_run(suite):
