@@ -5,6 +5,7 @@ import json
 import re
 import time
 from collections import defaultdict
+from contextlib import suppress
 from typing import Any
 
 import ledgermq
@@ -23,7 +24,7 @@ _FEEDING = ("send", "arrive", "work", "redeliver", "skip", "subscribe")
 _READING = ("read", "offsets", "letters", "query", "health")
 _ASIDES = ("user", "request", "limits", "begin", "end")
 _DELAYS = ("delay", "timedelta", "deliver_at", "delay_level")
-_LEASE_S = 3
+_LEASE_S, _FIRST_CHECK_S = 3, 15
 # Keys of mqadmin's JSON whose values differ from run to run.
 _VOLATILE = re.compile(r"(?i)time(?!s$)|addr|host|tps|msg_?id|commit_?log|physical|^version|last")
 
@@ -122,7 +123,8 @@ class Script:
         undecided = sends.send_undecided(topic, asked := asyncio.Event(), threads=threads)
         works = undecided, sends.send_slowly(topic, self._is_ending)
         self._undecided += map(asyncio.create_task, works)
-        await asked.wait()
+        with suppress(TimeoutError):  # `end` shows the result; the calls before it must still count
+            await asyncio.wait_for(asked.wait(), _FIRST_CHECK_S)
 
     async def end(self) -> None:
         self._is_ending.set()
