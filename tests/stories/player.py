@@ -39,6 +39,8 @@ from .scripts.calls import Script
 from .story import FAULTS, JAVA, KEYS, POLLING, Step, parse
 
 _STEP_S = 240
+# A name server that has restarted has no routes until the brokers return, each within a second.
+_REGISTRATION_S = 4
 
 
 class Player:
@@ -399,6 +401,7 @@ class Player:
             os.kill(pid, signal.SIGKILL)
             await asyncio.sleep(step.seconds)
         await ledgermq("restart", node)
+        await asyncio.sleep(_REGISTRATION_S * (step.name == "namesrv"))
 
     async def _find(self, role: str) -> tuple[str, int]:
         status = (await ledgermq("status")).replace("master", "leader")
