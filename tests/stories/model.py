@@ -118,7 +118,7 @@ class Progress:
         return any(g.wants(sent.step) and sent.begin_s >= s for g, s in self.since_s.items())
 
     def narrow(self, tags: str) -> None:
-        """A deploy drops the other tags; if a later one adds them again, they begin anew."""
+        """Keep only these tags, so that a tag that is added again is wanted only from then on."""
         newest_first = sorted(self.since_s.items(), key=lambda pair: -pair[1])
         self.since_s = {replace(group, tags=tags): s for group, s in newest_first}
 
