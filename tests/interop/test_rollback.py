@@ -1,8 +1,8 @@
-"""The last release upgrades and rolls back under classic, relayed, gRPC and ordered load."""
+"""An upgrade and a rollback under classic, relayed, gRPC, ordered and transactional load."""
 
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import pytest
@@ -12,10 +12,12 @@ from tests.interop.group_address.conftest import available, check_messages
 from tests.interop.grpc_clients import grpc_client
 from tests.interop.test_upgrade import launcher, lead  # noqa: F401
 from tests.interop.traffic import CLIENTS, Traffic
+from tests.support import wait_until
 from tests.support.brokers import CLUSTER
 from tests.support.cluster import HOST, Cluster, PythonLauncher, group_address
 from tests.support.ports import reserve_port
 from tests.support.releases import RELEASES
+from tests.support.steady_load import consuming, transacting
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
@@ -28,6 +30,24 @@ def check_order(bodies, acknowledged):
         number = int(body.rpartition("-")[2])
         by_key[number % KEYS].append(number)
     assert [*by_key.values()] == [*map(sorted, by_key.values())]
+
+
+@contextmanager
+def checked_transactions(cluster):
+    """Run transactions during the block, and one across it. Exactly the committed ones arrive."""
+    cluster.mqadmin("updateTopic", "-c", CLUSTER, "-t", "Payments")
+    where, outcomes, received = cluster.name_server, {}, set()
+    with (
+        sync.TransactionProducer("till", where, check=lambda m: outcomes.get(m.body)) as producer,
+        sync.SimpleConsumer("books", "Payments", where, start="earliest") as books,
+        consuming(books, received),
+    ):
+        with producer.begin("Payments", b"slow"), transacting(producer, outcomes):
+            yield
+        committed = {b"slow", *filter(outcomes.get, outcomes)}
+        wait_until(lambda: received >= committed, 120, "all committed messages")
+    assert received == committed
+    assert len(committed) > 20
 
 
 @pytest.mark.parametrize("launcher", RELEASES[-1:], indirect=True)
@@ -57,6 +77,7 @@ def test_nothing_is_lost_or_reordered(tmp_path, launcher):  # noqa: F811
         threads.submit(worker.run, lambda message: by_key.append(message.body.decode()))
         traffic.settle()
         grpc.run(f"stream,topic=Fifo,groups={KEYS}")
+        enter(checked_transactions(cluster))
 
         servers = [*cluster.name_servers, *cluster.nodes, proxy]
         for cluster.launcher, nodes in (PythonLauncher(), servers), (launcher, servers[::-1]):

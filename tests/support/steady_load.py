@@ -10,12 +10,12 @@ from ledgermq.base.errors import LedgerMQError
 
 
 @contextmanager
-def repeating(step: Callable[[], None]) -> Iterator[None]:
+def repeating(step: Callable[[], None], pause_s: float = 0.002) -> Iterator[None]:
     """Repeat a step in a thread while the block runs; raise its error afterwards."""
     stop = Event()
 
     def repeat() -> None:
-        while not stop.wait(0.002):
+        while not stop.wait(pause_s):
             step()
 
     with ThreadPoolExecutor(1) as threads:
@@ -36,6 +36,23 @@ def sending(producer: sync.Producer, acknowledged: list[bytes]) -> AbstractConte
         acknowledged.append(body)
 
     return repeating(send)
+
+
+def transacting(
+    producer: sync.TransactionProducer, outcomes: dict[bytes, bool]
+) -> AbstractContextManager[None]:
+    """Commit and roll back in Payments while the block runs; leave some outcomes to the check."""
+
+    def transact() -> None:
+        body = b"%d" % (number := len(outcomes))
+        with suppress(InterruptedError), producer.begin("Payments", body) as transaction:
+            outcomes[body] = number % 2 == 0
+            if number % 3 == 0:
+                raise InterruptedError
+            if not outcomes[body]:
+                transaction.rollback()
+
+    return repeating(transact, 0.05)
 
 
 def consuming(consumer: sync.SimpleConsumer, received: set[bytes]) -> AbstractContextManager[None]:
