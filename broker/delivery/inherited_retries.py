@@ -172,7 +172,9 @@ class InheritedRetries(LeaderTask):
             yield retry
         for topic in members.pullers if retry in members.pullers else ():
             has_mode = self._metadata.offset(group, topic, REQUEST_MODE_ID)
-            is_popped = members.is_popped(topic) or (has_mode and topic not in members.pulled)
+            # A popping member may be dead, so it keeps only retries that pullers may not want.
+            is_kept = len(members.selectors.get(topic, ())) > 1 and members.is_popped(topic)
+            is_popped = is_kept or (has_mode and topic not in members.pulled)
             if not (is_popped or topics.is_retry(topic)):
                 yield topics.pop_retry_topic(group, topic)
 

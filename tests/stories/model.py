@@ -29,7 +29,7 @@ from .story import (
 
 SEND_BOUND_S = 10
 # The longest pause of deliveries. Leases, the routes of clients and the longest back-off last 30 s.
-DELIVERY_BOUND_S, DISTURBED_BOUND_S = 20, 45
+DELIVERY_BOUND_S, DISTURBED_BOUND_S, _KILLED_FILTER_S = 20, 45, 105
 # After that bound, messages get this long to show that they are late and not lost.
 LATE_S = 60
 # A busy machine can break these rules, so they count only if a repetition of the story fails too.
@@ -184,6 +184,8 @@ class Model:
 
     @property
     def delivery_bound_s(self) -> int:
+        if self._may_keep_filter():
+            return _KILLED_FILTER_S
         slow = self.took(*FAULTS, "resize", "spread", "recreate", "crash", "outage")
         slow += self.took("send", fate="down") + [m for m in self.took("join") if m.kind in JAVA]
         return DISTURBED_BOUND_S if slow else DELIVERY_BOUND_S
@@ -258,6 +260,11 @@ class Model:
         if self.story.deployment == "single":
             return Manual.OUTAGE
         return Manual.KEYS_WAIT if sent.key else None
+
+    def _may_keep_filter(self) -> Manual | None:
+        killed = (m for m in self.took("join", kind="grpc") if self.took("crash", name=m.name))
+        tags = ({g.tags for g in self.story.versions if g.name == m.group} for m in killed)
+        return Manual.KILLED_FILTER if any(len(each) > 1 for each in tags) else None
 
     def _may_wait(self, group: str, body: str) -> Manual | bool:
         """Neither reason is left at the end of a story."""
