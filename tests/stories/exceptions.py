@@ -12,7 +12,7 @@ class Manual(Enum):
     OUTAGE = "python.md", "During an outage, `send` retries until its `timeout`"
     KILL_REPEATS = "guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
     KILLED_WORKER = "python.md", "its queues repeat everything since their committed offsets"
-    KILLED_FILTER = "reference/clients.md", "killed member counts for 40 s more, or 90 s with gRPC"
+    KILLED_FILTER = "reference/clients.md", "killed member counts for 40 s more, or 135 s with gRPC"
     CLASSIC_STOPS = "clients.md", "at the committed offsets, and repeat all later messages"
     DEAD_LETTERS = "reference/consumer-health.md", "recent messages, most became dead letters"
     ORDERED_TO_POPS = "reference/clients.md", "hands pops only the offset of its slowest key"

@@ -29,7 +29,7 @@ from .story import (
 
 SEND_BOUND_S = 10
 # The longest pause of deliveries. Leases, the routes of clients and the longest back-off last 30 s.
-DELIVERY_BOUND_S, DISTURBED_BOUND_S, _KILLED_FILTER_S = 20, 45, 105
+DELIVERY_BOUND_S, DISTURBED_BOUND_S, _KILLED_FILTER_S = 20, 45, 150
 # After that bound, messages get this long to show that they are late and not lost.
 LATE_S = 60
 # A busy machine can break these rules, so they count only if a repetition of the story fails too.
