@@ -10,7 +10,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
-from tests.stories.programs import cluster, java_member, mqadmin, program
+from tests.stories.programs import StepError, cluster, java_member, mqadmin, program
 
 from .transcript import Transcript
 from .worker import Ping, until_quiet
@@ -67,7 +67,9 @@ class OtherWorker:
             process = await stack.enter_async_context(program("worker", *arguments))
             lines, stop = process.stdout, process.kill
             stack.push_async_callback(asyncio.sleep, _QUIET_S + 4)  # for its leases and locks
-        self.see((await lines.readline()).decode())
+        if not (first := await lines.readline()):
+            raise StepError("the worker has ended at its start")
+        self.see(first.decode())
         stack.push_async_callback(asyncio.wait, [asyncio.create_task(self._follow(lines))])
         stack.callback(stop)
 
