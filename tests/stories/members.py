@@ -7,6 +7,7 @@ import time
 import zlib
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -24,6 +25,8 @@ _DRAIN_S, _LINGER_S = 1, 4
 _RECEIVE_FAILURES = 30
 # A handler that acknowledges early then keeps working on these of its messages, by their numbers.
 _LONG_WORK = (3, 10, 25)
+# An ordered `Consumer` hands a queue over only after its handlers, so there that work must end.
+_LONG_WORK_S = 15
 
 
 def subscription(group: Step) -> dict[str, Any]:
@@ -113,12 +116,17 @@ class Member:
         self._calls = number = self._calls + 1
         await asyncio.sleep(self._work_s())
         if self._step.handler == "long" and number == _LONG_WORK[0]:
-            await asyncio.wait([asyncio.create_task(self.stopping.wait())], timeout=_LEASE_S + 3)
+            await self._until_stop(_LEASE_S + 3)
         self._finish(got)
         if self._step.handler == "early":
             await got.ack()
             if number in _LONG_WORK:
-                await self.stopping.wait()
+                holds_queue = self._step.kind == "Consumer" and self._group.order != "none"
+                await self._until_stop(_LONG_WORK_S if holds_queue else None)
+
+    async def _until_stop(self, most_s: float | None) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self.stopping.wait(), most_s)
 
     def _handle_blocking(self, got: MessageExt | list[MessageExt]) -> None:
         self._calls += 1
