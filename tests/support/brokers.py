@@ -300,6 +300,7 @@ async def crash(app: BrokerApp) -> None:
         *app.registrar._tasks.values(),
         service_of(app, Exports)._task,
         app.replica._retaining,
+        app.delivery.transactions._ends._task,
         app.engine.index._task if app.engine.index else None,
         dispatcher._task,
         dispatcher._flush_task,

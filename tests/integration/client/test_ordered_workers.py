@@ -51,7 +51,7 @@ async def opened(folder: Path) -> AsyncIterator[Shop]:
         await group.create_topic("T")
         await until(lambda: group.name_servers[0].server.table.route("T"))
         where = f"127.0.0.1:{group.name_servers[0].port}"
-        async with Producer("shop", where) as producer:
+        async with Producer("shop", where, timeout=30) as producer:
             yield Shop(where, producer)
 
 

@@ -91,7 +91,7 @@ async def test_a_name_keeps_its_failures_after_its_subscriber_has_left(tmp_path:
         requests = (await chat.group.leader()).requests
         keys = requests.popped.keys
         await until(lambda: keys.table(*keys.queues()).ready)
-        await requests.lite.sweep()
+        await requests.groups.lite.sweep()
         assert (keys.size, keys.parked_size) == (0, 1)
         await consumer.subscribe("a")
         assert [message.reconsume_times for message in await consumer.receive(timeout=20)] == [1]
@@ -104,10 +104,10 @@ async def test_the_leader_parks_and_expires_names_without_any_pop(tmp_path, monk
         await chat.send("a1 b1 c1")
         requests = (await chat.group.leader()).requests
         await until(lambda: requests.popped.keys.parked_size == 3)
-        await requests.lite.sweep()
+        await requests.groups.lite.sweep()
         assert requests.popped.keys.parked_size == 3
         monkeypatch.setattr(TopicConfig, "lite_expiration_ms", 1)
-        await requests.lite.sweep()
+        await requests.groups.lite.sweep()
         assert (requests.popped.keys.parked_size, await chat.stored()) == (0, 3)
 
 

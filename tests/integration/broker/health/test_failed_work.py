@@ -137,7 +137,7 @@ async def test_members_that_no_survey_sees(tmp_path, kind: str) -> None:
 
         async def crash() -> list[str]:
             clients.heartbeat("link", data, address="", language="JAVA", version=0, now_ms=0)
-            clients.connection_closed("link")
+            leader.requests.groups.manager.connection_closed("link")
             return [
                 f.message_id for f in (await admin.health("CG")).findings if f.kind == "crash_loop"
             ]

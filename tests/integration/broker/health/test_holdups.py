@@ -60,7 +60,7 @@ async def test_a_paused_worker_is_named_beside_a_healthy_one(site: Site, ordered
 
 async def test_a_requeued_task_is_named_until_it_ends(site: Site) -> None:
     kombu = pytest.importorskip("kombu")
-    pytest.importorskip("ledgermq.celery")
+    in_program = pytest.importorskip("tests.integration.celery_transport.test_queues").in_program
 
     def work() -> None:
         with kombu.Connection(f"ledgermq://{site.where}") as link, link.SimpleQueue("jobs") as jobs:
@@ -74,7 +74,7 @@ async def test_a_requeued_task_is_named_until_it_ends(site: Site) -> None:
         return not (await site.admin.health("jobs")).findings
 
     is_fixed, may_stop = threading.Event(), threading.Event()
-    worker = asyncio.create_task(asyncio.to_thread(work))
+    worker = asyncio.create_task(in_program(work))
     try:
         assert "report[7]" in (await finding(site.admin, "jobs", "requeued_task")).evidence
         is_fixed.set()
