@@ -30,6 +30,15 @@ async def test_a_tag_with_the_hash_of_a_subscribed_one_leaves_no_lag(site: Site)
         await until(has_no_lag)
 
 
+async def test_a_retry_with_such_a_tag_returns_to_the_member_that_wants_it(site: Site) -> None:
+    await site.producer.send("Orders", "1", tag="Aa")
+    async with SimpleConsumer("jobs", {"Orders": "Aa"}, site.where, start="earliest") as consumer:
+        await consumer.change_invisible(*await until(consumer.receive), 0)
+        async with SimpleConsumer("jobs", {"Orders": "BB"}, site.where) as other:
+            assert not await other.receive(timeout=0.5, invisible=1)
+        assert [message.body for message in await until(consumer.receive, 20)] == [b"1"]
+
+
 async def test_a_close_releases_the_response_of_its_last_pop(tmp_path: Path) -> None:
     async with opened(tmp_path) as shop:
         for iterations, key in enumerate(keys := "abcdefghijkl"):
