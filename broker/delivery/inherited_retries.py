@@ -15,6 +15,7 @@ from operator import itemgetter
 from typing import Final, assert_never
 
 from ledgermq.base import budget
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.override import override
@@ -45,6 +46,7 @@ from ledgermq.remoting.message import (
     join_properties,
 )
 
+from .filter_conflicts import ABSENT_MS
 from .internal_queues import InternalQueues, NotStoredError
 from .invisible import GroupQueue, Handle, Popped
 from .keys.rows import key_of
@@ -173,10 +175,14 @@ class InheritedRetries(LeaderTask):
         for topic in members.pullers if retry in members.pullers else ():
             has_mode = self._metadata.offset(group, topic, REQUEST_MODE_ID)
             # A popping member may be dead, so it keeps only retries that pullers may not want.
-            is_kept = len(members.selectors.get(topic, ())) > 1 and members.is_popped(topic)
+            is_kept = topic in members.poppers and self._filters_differ(group, topic)
             is_popped = is_kept or (has_mode and topic not in members.pulled)
             if not (is_popped or topics.is_retry(topic)):
                 yield topics.pop_retry_topic(group, topic)
+
+    def _filters_differ(self, group: str, topic: str) -> bool:
+        used_ms = self._clients.selectors_used_ms(group, topic, now_ms := mono_ms())
+        return sum(now_ms - ms < ABSENT_MS for ms in used_ms.values()) > 1
 
     def _members(self, group: str) -> ConsumerGroup[Connection]:
         return self._clients.consumer_group(group) or ConsumerGroup()

@@ -106,7 +106,7 @@ async def test_only_a_member_that_has_asked_is_awaited_for_long(
             await other.receive(timeout=0)
         await deploy.join(kind, "a")
         await deploy.send("b a")
-        monkeypatch.setattr(filter_conflicts, "_ABSENT_MS", 1)
+        monkeypatch.setattr(filter_conflicts, "ABSENT_MS", 1)
         if has_asked:
             await deploy.finding("filter_wait")
         await until(lambda: len(deploy.got) == (0 if has_asked else 2))
