@@ -177,10 +177,14 @@ def test_history_outlives_the_local_files_and_all_stores(tmp_path: Path, case: C
                 first, end = (int(status(cluster, f"commitLog{at}Offset")) for at in ("Min", "Max"))
                 return end - first <= case.file_bytes
 
+            def is_swept() -> bool:
+                """A sweep can be too early: the group's clock follows a step after a heartbeat."""
+                from_leader(cluster, RequestCode.DELETE_EXPIRED_COMMITLOG)
+                return first_offset(cluster, SHORT) == 100
+
             wait_until(has_expired, 120, "the removal of all full log files")
             # Messages that have left the local log just before their time expire by a sweep.
-            from_leader(cluster, RequestCode.DELETE_EXPIRED_COMMITLOG)
-            wait_until(lambda: first_offset(cluster, SHORT) == 100, 60, "the topic's expiry")
+            wait_until(is_swept, 60, "the topic's expiry")
             assert read_by_mqadmin(cluster, KEPT) == sent
             if case.is_s3:
                 assert read_by_java(cluster, len(sent)) == sent
