@@ -84,4 +84,5 @@ async def test_relay_adds_at_most_a_fifth_to_the_cpu_time_of_brokers(relayed, ti
             relay, brokers = ((b - a) / times / count for a, b in zip(before, used(), strict=True))
         await running
     print(f"µs for each message: relay {relay / 1000:.1f}, brokers {brokers / 1000:.1f}")
-    assert relay <= brokers / 5
+    relay_us, limit_us = relay / 1000, brokers / 5000
+    assert relay_us <= limit_us  # in this form, the runner of jobs recognises an exceeded time
