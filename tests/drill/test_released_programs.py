@@ -116,7 +116,7 @@ def programs_of(release: Path) -> Iterator[tuple[str, list[Block]]]:
         if not page.name.endswith(".zh.md"):
             blocks = (block for block in blocks_of(page) if block.language == "python")
             name = f"{release.name}/{page.relative_to(release)}"
-            yield name, [block for block in blocks if not block.text.startswith("@fault")]
+            yield name, [b for b in blocks if not re.search(r"^@fault|testcontainers", b.text)]
 
 
 def is_for_grpc(block: Block) -> bool:
