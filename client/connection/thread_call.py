@@ -9,6 +9,10 @@ from ledgermq.client.errors import ClientClosed
 
 T = TypeVar("T")
 
+# The longest wait of a thread that may be the main one. A signal does not interrupt a wait if it
+# arrives just before it, or at another thread; Python then runs its handler only after the wait.
+SIGNAL_CHECK_S = 0.5
+
 
 class Signal(Protocol):
     """What one thread waits for and another one sets, like a `threading.Event`."""
@@ -30,7 +34,8 @@ class OneSignal:
 
     def wait(self) -> None:
         """Block until `set`."""
-        self._lock.acquire()
+        while not self._lock.acquire(timeout=SIGNAL_CHECK_S):
+            pass
 
 
 class ThreadCall(Generic[T]):

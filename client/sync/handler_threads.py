@@ -9,6 +9,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from ledgermq.client.connection.thread_call import SIGNAL_CHECK_S
 from ledgermq.client.consumer.batch_handler import BatchHandler
 from ledgermq.client.consumer.handler import check_handler, check_outcome
 from ledgermq.client.consumer.handlers.batches import Batches
@@ -109,8 +110,8 @@ class HandlerThreads:
     def _join(self) -> None:
         self._stop()
         for thread in self._threads:
-            if thread.is_alive():  # Ctrl-C may have interrupted its start
-                thread.join()
+            while thread.is_alive():  # Ctrl-C may have interrupted its start
+                thread.join(SIGNAL_CHECK_S)
 
     def _work(self, number: int) -> None:
         self._handoff.work.threads.add(threading.get_ident())

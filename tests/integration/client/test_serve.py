@@ -51,28 +51,37 @@ async def read_until(worker: asyncio.subprocess.Process, text: bytes) -> None:
 
 
 @asynccontextmanager
-async def stopping(
-    cluster, kind: str, number: int, drain_s: float = 60
+async def working(
+    cluster, program: str, drain_s: float
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A worker that got a signal while its handler had a message."""
+    """A worker with one message."""
     cluster.put("T", 0, b"x")
     root = str(Path(__file__).parents[3])
     worker = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-c", START + WORKERS[kind], str(drain_s)),
+        *(sys.executable, "-c", START + program, str(drain_s)),
         env=os.environ | {"NAMESRV_ADDR": cluster.nameserver, "PYTHONPATH": root},
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
     )
     try:
         async with asyncio.timeout(40):
-            await read_until(worker, b"handling")
-            worker.send_signal(number)
-            await read_until(worker, b"is stopping")
             yield worker
     finally:
         if worker.returncode is None:
             worker.kill()
         await worker.communicate(b"")
+
+
+@asynccontextmanager
+async def stopping(
+    cluster, kind: str, number: int, drain_s: float = 60
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    """A worker that got a signal while its handler had a message."""
+    async with working(cluster, WORKERS[kind], drain_s) as worker:
+        await read_until(worker, b"handling")
+        worker.send_signal(number)
+        await read_until(worker, b"is stopping")
+        yield worker
 
 
 async def next_body(cluster) -> bytes:
@@ -97,6 +106,26 @@ async def test_second_signal_exits_at_once_and_loses_nothing(cluster, kind, seco
         worker.send_signal(second)
         assert await worker.wait() == 128 + second
     assert await next_body(cluster) == b"x"
+
+
+# As one that arrives just before the main thread waits, such a signal interrupts no wait.
+SIGNALS_OF_A_THREAD = """
+import signal, threading, time
+
+def handle(message):
+    for _ in range(2):
+        time.sleep(0.7)
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+    input()
+
+sync.Consumer("cg", "T", **options).serve(handle)
+"""
+
+
+@pytest.mark.parametrize("drain_s", [60, pytest.param(0.01, marks=pytest.mark.thorough)])
+async def test_signals_that_do_not_interrupt_the_main_thread_count(cluster, drain_s):
+    async with working(cluster, SIGNALS_OF_A_THREAD, drain_s) as worker:
+        assert await worker.wait() == 128 + signal.SIGTERM
 
 
 async def test_handler_is_cancelled_after_the_drain_timeout(cluster):
