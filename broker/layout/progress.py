@@ -1,6 +1,6 @@
 """Finds out how far consumer groups have read the queues before a cut.
 
-It uses only requests that Java brokers serve too (14 and 202), so the old queues may be theirs.
+It uses only requests that Java brokers serve too (11, 14 and 202), so the old queues may be theirs.
 """
 
 from ledgermq.base.clock import mono_ms
@@ -12,6 +12,7 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.offset import QueryConsumerOffsetRequest, QueryConsumerOffsetResponse
 from ledgermq.remoting.headers.topic import TopicRequest
 
+from .filtered import FilteredReader
 from .other_groups import OtherGroups
 
 # The bounds of a broker's queues are requested again after this time.
@@ -29,8 +30,17 @@ class Progress:
         # Broker name and cut number -> when the bounds were requested, and the bounds.
         self._bounds: dict[tuple[str, int], tuple[int, _Bounds]] = {}
 
-    async def hold(self, group: str, cut: Cut, first: MessageQueue | None = None) -> Hold | None:
-        """Return a queue that a consumer group has not finished, trying `first` first, or None."""
+    async def hold(
+        self,
+        group: str,
+        cut: Cut,
+        first: MessageQueue | None = None,
+        reader: FilteredReader | None = None,
+    ) -> Hold | None:
+        """Return a queue that a consumer group has not finished, trying `first` first, or None.
+
+        With a `reader`, only the messages that it wants count.
+        """
         for queue, end in sorted(self._ends(cut), key=lambda found: found[0] != first):
             hold = Hold(consumer_group=group, cut=cut.number, queue=queue, end=end)
             try:
@@ -39,6 +49,8 @@ class Progress:
                     continue  # without the bounds, which may need the archive
                 retained = await self._retained(cut, queue, end)
                 hold.offset, hold.end = max(hold.offset, retained.start), retained.stop
+                if reader is not None:
+                    hold.offset = await reader.skip(queue, hold.offset, hold.end)
             except PeerError as e:
                 hold.problem = e.remark
             if hold.offset < hold.end:

@@ -8,8 +8,11 @@ from itertools import islice
 from typing import NamedTuple, assert_never
 from weakref import WeakValueDictionary
 
+from msgspec.structs import replace
+
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.filter.conflict import ALL, Selector
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
 from ledgermq.broker.state.clients import ClientTable
@@ -65,6 +68,7 @@ class Layouts:
         locks: OrderLocks,
         others: OtherGroups,
         switches: LiteSwitches,
+        wake_pulls: Callable[[str], None],
     ) -> None:
         self.stored = LayoutStore(node, config.broker_name)
         self.others = others
@@ -75,6 +79,7 @@ class Layouts:
         self._config = config
         self._clients = clients
         self._locks = locks
+        self._wake_pulls = wake_pulls
         self._switch_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         # The consumer groups and topics that are being recorded as unordered.
         self._changing: set[tuple[str, str]] = set()
@@ -142,6 +147,8 @@ class Layouts:
                 is_unordered=partial(self._is_unordered, topic),
                 on_unordered=partial(self._record_unordered, topic),
                 end_abandoned=partial(self._end_abandoned, topic),
+                polled_filter=partial(self._polled_filter, topic),
+                wake_pulls=partial(self._wake_pulls, topic),
             )
             self._keepers[topic] = keeper, asyncio.get_running_loop().create_task(keeper.run())
 
@@ -176,19 +183,35 @@ class Layouts:
 
     # --- consumers ----------------------------------------------------------------------------
 
-    def limit(self, group: str, topic: str, queue_id: int) -> int | None:
-        """Return the offset at which an ordered consumer group must wait; None: nowhere."""
+    def limit(self, group: str, topic: str, queue_id: int, after: int = 0) -> int | None:
+        """Return the offset at which an ordered consumer group must wait; None: nowhere.
+
+        The cuts up to the number `after` do not count.
+        """
         layout = self.stored.get(topic)
-        cut = layouts.next_cut(layout, group) if layout else None
+        cut = layouts.next_cut(layout, group, after) if layout else None
         if cut is None:
             return None
         if running := self._keepers.get(topic):
             running[0].reads(group)
         return layouts.end_of(cut, self.stored.broker_name, queue_id)
 
-    def pull_limit(self, group: str, topic: str, queue_id: int) -> int | None:
+    def pull_limit(
+        self, group: str, topic: str, queue_id: int, selector: Selector = ALL
+    ) -> int | None:
         """Return the `limit` of a pull, which does not say whether its consumer is ordered."""
-        return self.limit(group, topic, queue_id) if self._pulls_in_order(group, topic) else None
+        if not self._pulls_in_order(group, topic):
+            return None
+        running = self._keepers.get(topic)
+        reader = running[0].readers.get(group) if running else None
+        if reader and [reader.selector] == [selector] == [*self._clients.selectors(group, topic)]:
+            return self.limit(group, topic, queue_id, reader.passed)
+        return self.limit(group, topic, queue_id)
+
+    def _polled_filter(self, topic: str, group: str) -> Selector | None:
+        selectors = self._clients.selectors(group, topic)
+        polls = len(selectors) == 1 and any(m.polls for m in self._clients.members(group))
+        return next(iter(selectors)) if polls else None
 
     def _pulls_in_order(self, group: str, topic: str) -> bool:
         layout, settings = self.stored.get(topic), self._node.metadata.groups.get(group)
@@ -269,9 +292,13 @@ class Layouts:
     def _rewound(
         self, group: str, topic: str, offsets: Mapping[int, int], layout: TopicLayout
     ) -> TopicLayout:
-        rewound = layouts.rewound(layout, group, offsets, self.stored.broker_name)
-        if rewound is not layout and (running := self._keepers.get(topic)):
-            running[0].rewound(group)
+        me = self.stored.broker_name
+        rewound = layouts.rewound(layout, group, offsets, me)
+        if running := self._keepers.get(topic):
+            reader = running[0].readers.get(group)
+            ahead = replace(layout, passed={group: reader.passed if reader else 0})
+            if rewound is not layout or layouts.rewound(ahead, group, offsets, me) is not ahead:
+                running[0].rewound(group)
         return rewound
 
     async def holds(self, topic: str, groups: list[str]) -> list[Hold]:

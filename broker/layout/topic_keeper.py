@@ -12,12 +12,14 @@ from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.tasks import wait_up_to
+from ledgermq.broker.filter.conflict import Selector
 from ledgermq.broker.state import layouts
 from ledgermq.remoting.bodies.layout import Hold, LayoutChange, Phase, TopicLayout
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 
 from . import store
+from .filtered import FilteredReader
 from .other_groups import OtherGroups
 from .progress import Progress
 
@@ -59,6 +61,11 @@ class TopicKeeper:
         is_unordered: returns whether a consumer group has members, and needs no order now.
         on_unordered: records that in the layout.
         end_abandoned: ends a change of a lite topic if no leader continues it.
+        polled_filter: returns the filter that all members of a consumer group have, if one polls.
+        wake_pulls: runs the topic's held pulls again.
+
+    Attributes:
+        readers: of the waiting consumer groups that have such a filter.
     """
 
     def __init__(
@@ -73,7 +80,10 @@ class TopicKeeper:
         is_unordered: Callable[[str], bool],
         on_unordered: Callable[[str], Awaitable[None]],
         end_abandoned: Callable[[TopicLayout], Awaitable[None]],
+        polled_filter: Callable[[str], Selector | None],
+        wake_pulls: Callable[[], None],
     ) -> None:
+        self.readers: dict[str, FilteredReader] = {}
         self._topic = topic
         self._stored = stored
         self._others = others
@@ -83,6 +93,8 @@ class TopicKeeper:
         self._is_unordered = is_unordered
         self._on_unordered = on_unordered
         self._end_abandoned = end_abandoned
+        self._polled_filter = polled_filter
+        self._wake_pulls = wake_pulls
         self._progress = Progress(topic, others)
         self._changed = asyncio.Event()
         # By consumer group, on the clock of `mono_ms`: its last held request, and its last rewind.
@@ -109,6 +121,7 @@ class TopicKeeper:
     def rewound(self, group: str) -> None:
         """Record that an operator moves a consumer group back before a cut."""
         self._rewound_ms[group] = mono_ms()
+        self.readers.pop(group, None)
 
     async def run(self) -> None:
         """Work until the topic has no layout."""
@@ -147,6 +160,7 @@ class TopicKeeper:
                 self._topic, lambda now: layouts.with_known_order(now, now.presumed, ordered=False)
             )
         await self._release(layout)
+        await self._release_filters(layout)
         await self._release_unordered(layout)
         await self._remove_expired_cut(layout)
 
@@ -209,6 +223,24 @@ class TopicKeeper:
             self._once.log(logging.INFO, "%s", hold.describe(), key=group)
         if passed := {group: cut.number for group, cut in cuts.items() if group not in self._holds}:
             await self._stored.edit(self._topic, lambda now: self._with_passed(now, passed))
+
+    async def _release_filters(self, layout: TopicLayout) -> None:
+        """Let each waiting filter pass its next cut if it wants no unfinished message before it."""
+        known, self.readers = self.readers, {}
+        for group in self._holds.keys() - self._rewound_ms.keys():
+            if selector := self._polled_filter(group):
+                reader = known.get(group)
+                if reader is None or reader.selector != selector:
+                    reader = FilteredReader(selector, self._others)
+                self.readers[group] = reader
+
+        async def release(group: str, reader: FilteredReader) -> None:
+            cut, first = layouts.next_cut(layout, group, reader.passed), self._holds[group].queue
+            if cut and not await self._progress.hold(group, cut, first, reader):
+                reader.passed = cut.number
+                self._wake_pulls()
+
+        await asyncio.gather(*(release(*each) for each in self.readers.items()))
 
     async def _release_unordered(self, layout: TopicLayout) -> None:
         """Stop holding the consumer groups that were ordered once, and no longer are."""

@@ -52,9 +52,9 @@ def end_of(cut: Cut, broker_name: str, queue_id: int) -> int:
     return ends[queue_id] if 0 <= queue_id < len(ends) else 0
 
 
-def next_cut(layout: TopicLayout, group: str) -> Cut | None:
-    """Return the first cut that an ordered consumer group has not passed."""
-    passed = layout.passed.get(group, 0)
+def next_cut(layout: TopicLayout, group: str, after: int = 0) -> Cut | None:
+    """Return the first cut after the number `after` that an ordered group has not passed."""
+    passed = max(layout.passed.get(group, 0), after)
     return next((cut for cut in layout.cuts if cut.number > passed), None)
 
 

@@ -8,7 +8,7 @@ from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
+from ledgermq.remoting.headers.pull import SUBSCRIPTION_BIT, PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.message import MessageExt, RecordError, decode_records
 from ledgermq.remoting.names import PERM_READ, TOOLS_GROUP
 
@@ -17,7 +17,6 @@ from .topics import first_offset, next_offset, offset_at
 
 _PULL_BATCH = 32
 # PullMessageRequest.sys_flag: the request contains a subscription; the broker does not hold it.
-_CARRY_SUBSCRIPTION = 4
 _PULL_CODES = {
     int(ResponseCode.SUCCESS),
     int(ResponseCode.PULL_NOT_FOUND),
@@ -128,7 +127,7 @@ async def _pull(
         queue_id=queue.queue_id,
         queue_offset=offset,
         max_msg_nums=count,
-        sys_flag=_CARRY_SUBSCRIPTION,
+        sys_flag=SUBSCRIPTION_BIT,
         commit_offset=0,
         suspend_timeout_millis=0,
         sub_version=0,

@@ -16,11 +16,11 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, next_opaque
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.frame import EncodedRequest, json_frame
-from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
+from ledgermq.remoting.headers.pull import SUBSCRIPTION_BIT, PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_records
 from ledgermq.remoting.names import LEADER_ID, RETRY_PREFIX
 
-_COMMIT_BIT, _SUSPEND_BIT, _SUBSCRIPTION_BIT = 1, 2, 4
+_COMMIT_BIT, _SUSPEND_BIT = 1, 2
 _PULL_CODES = frozenset(
     {
         ResponseCode.SUCCESS,
@@ -167,7 +167,7 @@ class Puller:
         self._replier = replier
         self._deserializer = deserializer
         self._timeout_ms = suspend_ms + _GRACE_MS
-        self._flags = _SUBSCRIPTION_BIT | (_SUSPEND_BIT if suspend_ms else 0)
+        self._flags = SUBSCRIPTION_BIT | (_SUSPEND_BIT if suspend_ms else 0)
         self._header = _header_format(group, queue, subscription, max_messages, suspend_ms)
 
     def connected_target(self) -> PullTarget | None:
@@ -213,7 +213,7 @@ class Puller:
         `commit` is the consumer group's offset; only a leader stores it. Without `may_wait`, the
         broker responds at once.
         """
-        flags, opaque = self._flags if may_wait else _SUBSCRIPTION_BIT, next_opaque()
+        flags, opaque = self._flags if may_wait else SUBSCRIPTION_BIT, next_opaque()
         if commit is None or not target.is_leader:
             commit = 0
         else:

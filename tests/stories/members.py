@@ -111,8 +111,6 @@ class Member:
                     await asyncio.gather(*(consumer.change_invisible(m, 0.2) for m in messages))
                 else:
                     await (consumer.commit() if polls else consumer.ack(*messages))
-            elif polls and self._group.tags != "*" and self._model.took("spread"):
-                await consumer.commit()  # docs/reference/known-faults.md, "Delivery and order"
 
     async def _handle(self, got: Any) -> None:
         self._calls = number = self._calls + 1

@@ -1,6 +1,11 @@
 """Headers of pulls."""
 
+from typing import Final
+
 from .base import Header, Int32, Int64
+
+# Of a pull's system flag.
+SUBSCRIPTION_BIT: Final = 4
 
 
 class PullMessageRequest(Header):
