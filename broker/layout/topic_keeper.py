@@ -65,7 +65,8 @@ class TopicKeeper:
         wake_pulls: runs the topic's held pulls again.
 
     Attributes:
-        readers: of the waiting consumer groups that have such a filter.
+        readers: the last such filter of each consumer group before a cut. It outlasts the members,
+            because the search of a long backlog may take longer than a program polls.
     """
 
     def __init__(
@@ -226,21 +227,23 @@ class TopicKeeper:
 
     async def _release_filters(self, layout: TopicLayout) -> None:
         """Let each waiting filter pass its next cut if it wants no unfinished message before it."""
-        known, self.readers = self.readers, {}
-        for group in self._holds.keys() - self._rewound_ms.keys():
-            if selector := self._polled_filter(group):
-                reader = known.get(group)
-                if reader is None or reader.selector != selector:
-                    reader = FilteredReader(selector, self._others)
-                self.readers[group] = reader
+        self.readers = {
+            group: reader
+            for group, reader in self.readers.items()
+            if layouts.next_cut(layout, group) and (group in self._holds or group in self._groups())
+        }
+        await asyncio.gather(*(self._release_filter(layout, hold) for hold in self._holds.values()))
 
-        async def release(group: str, reader: FilteredReader) -> None:
-            cut, first = layouts.next_cut(layout, group, reader.passed), self._holds[group].queue
-            if cut and not await self._progress.hold(group, cut, first, reader):
-                reader.passed = cut.number
-                self._wake_pulls()
-
-        await asyncio.gather(*(release(*each) for each in self.readers.items()))
+    async def _release_filter(self, layout: TopicLayout, hold: Hold) -> None:
+        group = hold.consumer_group
+        reader, selector = self.readers.get(group), self._polled_filter(group)
+        is_known = reader is not None and reader.selector == selector
+        if selector and not is_known and group not in self._rewound_ms:
+            reader = self.readers[group] = FilteredReader(selector, self._others)
+        cut = reader and layouts.next_cut(layout, group, reader.passed)
+        if reader and cut and not await self._progress.hold(group, cut, hold.queue, reader):
+            reader.passed = cut.number
+            self._wake_pulls()
 
     async def _release_unordered(self, layout: TopicLayout) -> None:
         """Stop holding the consumer groups that were ordered once, and no longer are."""

@@ -1,5 +1,6 @@
 """A program that polls passes a cut without a commit if it wants nothing before it."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,6 +13,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
+from tests.support import until
 from tests.support.requests import send_request
 
 from .pair import Pair, pair
@@ -59,6 +61,19 @@ async def test_a_filter_passes_without_a_commit(tmp_path: Path, monkeypatch, old
     monkeypatch.setattr(filtered, "MAX_PULLS", 1)
     async with with_cut(tmp_path, *[old_tag] * 3) as both, poller(both, **wanted) as consumer:
         assert await polled(consumer) == [b"new"]
+
+
+@thorough
+async def test_a_search_outlasts_a_program_that_polls_briefly(tmp_path: Path, monkeypatch):
+    monkeypatch.setattr(filtered, "MAX_PULLS", 1)
+    async with with_cut(tmp_path, *["BB"] * 12) as both:
+
+        async def run_program() -> list[bytes]:
+            await asyncio.sleep(0.6)  # for a round without members
+            async with poller(both) as consumer:
+                return await polled(consumer, 0.5)
+
+        assert await until(run_program, what="a pass") == [b"new"]
 
 
 @thorough
