@@ -24,6 +24,7 @@ RELEASES = (
     "4488d0dd",
     "b348b5ab",
     "e1c334c2",
+    "960d23bb",
 )
 RELEASE_0_3_0 = RELEASES[5]
 
