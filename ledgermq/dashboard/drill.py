@@ -1,0 +1,87 @@
+"""What the dashboard may do to a cluster on this machine; `ledgermq.local` implements it."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
+
+# The addresses of two brokers.
+Pair = frozenset[str]
+
+
+class DrillNode(NamedTuple):
+    """A broker of the local cluster, also if the dashboard has never seen it run.
+
+    Attributes:
+        group: its broker name.
+        node: its id in the broker group, such as "n0"; "" for a master or a slave.
+        state: "runs", "paused" or "ended".
+    """
+
+    group: str
+    node: str
+    state: str
+
+
+class LoadState(NamedTuple):
+    """The counts of the dashboard's load; they stay after its end.
+
+    Attributes:
+        state: "runs", "checks" (it waits for the last messages) or "ended".
+        received: the acknowledged messages that have arrived. The others are lost or on their way.
+        problem: why the last send has failed, else "".
+    """
+
+    state: str
+    acknowledged: int
+    received: int
+    repeated: int
+    lost: int
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class DrillState:
+    """The faults of the local cluster, also those that a command has caused.
+
+    Attributes:
+        nodes: the brokers by address.
+        cuts: the pairs whose links a partition has cut.
+        delays_ms: the delay of each slowed pair, in each direction.
+        toxiproxy: "runs", "down", or "" if the brokers connect directly. In that case the first
+            network fault adds toxiproxy, which restarts the brokers one by one.
+        is_adding_proxies: that restart, or the build of toxiproxy before it, is under way.
+        load: None until the load has been started.
+    """
+
+    nodes: Mapping[str, DrillNode]
+    cuts: frozenset[Pair] = frozenset()
+    delays_ms: Mapping[Pair, int] = field(default_factory=dict)
+    toxiproxy: str = ""
+    is_adding_proxies: bool = False
+    load: LoadState | None = None
+
+
+class Drill(Protocol):
+    """Breaks and repairs a cluster on this machine, so that people see a failover."""
+
+    async def state(self) -> DrillState:
+        """Return the present faults."""
+        ...
+
+    async def do(self, what: str, address: str = "", other: str = "") -> None:
+        """Cause or end a fault, and return when it is in effect.
+
+        Args:
+            what: for the broker at `address`: "kill", "pause", "resume", "start", or "isolate".
+                For its links to `other`: "cut", or "slow" (by `SLOW_MS`; without `other`, all its
+                links). For the cluster: "heal", "load" or "stop_load".
+            address: a key of `DrillState.nodes`.
+            other: another one, of the same broker group.
+
+        Raises:
+            LedgerMQError: it failed; the text says why, and what to do.
+        """
+        ...
+
+
+SLOW_MS = 400
