@@ -11,13 +11,11 @@ if [ -z "${LEDGERMQ_VENV:-}" ] && [ -f "$last_venv" ]; then LEDGERMQ_VENV=$(cat 
 unset ROCKETMQ_HOME
 . "$bin/python-run.sh"
 
-# The dashboard and the network faults have packages of their own.
+# The first network fault builds toxiproxy-server there, unless it is on the PATH.
+export LEDGERMQ_TOXIPROXY_FOLDER="$venv/toxiproxy"
+
+# The dashboard has packages of its own.
 case " $* " in
-" chaos "* | " demo --sites ")
-    "$python" -c 'import toxiproxy' 2>/dev/null || ensure_venv chaos
-    # These commands build toxiproxy-server there, unless it is on the PATH.
-    export LEDGERMQ_TOXIPROXY_FOLDER="$venv/toxiproxy"
-    ;;
 *" dashboard "* | *" --dashboard "*)
     "$python" -c 'import aiohttp, jinja2' 2>/dev/null || ensure_venv dashboard
     ;;
@@ -25,6 +23,6 @@ esac
 
 case ${1:-help} in
 help | -h | --help) sed 's/PROGRAM/fast-try.sh/' "$root/ledgermq/local/usage.txt" ;;
-start | restart | demo | chaos) run_module ledgermq "$@" ;;
+start | restart | partition | latency | demo | chaos) run_module ledgermq "$@" ;;
 *) run_installed ledgermq "$@" ;;
 esac

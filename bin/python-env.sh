@@ -330,8 +330,8 @@ ensure_venv() {
     is_installed "${1:-}" || install_locked "${1:-}" || exit
 }
 
-# has_local: true if the environment has a version of ledgermq that has this package.
+# has_local: true if the environment has a version of ledgermq that has the commands of the drills.
 has_local() {
-    set -- "$venv"/lib/python*/site-packages/ledgermq/local
+    set -- "$venv"/lib/python*/site-packages/ledgermq/local/faults
     [ -x "$python" ] && [ -d "$1" ]
 }

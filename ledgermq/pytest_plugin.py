@@ -1,4 +1,4 @@
-"""The pytest fixtures `ledgermq_cluster`, `ledgermq_grpc_cluster` and `ledgermq_session_cluster`.
+"""The pytest fixtures: `ledgermq_cluster`, and its variants for gRPC, chaos and whole test runs.
 
 pytest loads this module in every run where ledgermq is installed, so it imports nothing more.
 """
@@ -23,7 +23,7 @@ def ledgermq_cluster(
     A test that is a coroutine awaits the methods (`Cluster` of ledgermq.testing), any other calls
     them (`SyncCluster`).
     """
-    yield from _running(request, monkeypatch, grpc=False)
+    yield from _running(request, monkeypatch)
 
 
 @pytest.fixture
@@ -32,6 +32,14 @@ def ledgermq_grpc_cluster(
 ) -> "Iterator[Cluster | SyncCluster]":
     """Like `ledgermq_cluster`, with mqproxy for gRPC clients; ROCKETMQ_ENDPOINT has its address."""
     yield from _running(request, monkeypatch, grpc=True)
+
+
+@pytest.fixture
+def ledgermq_chaos_cluster(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> "Iterator[Cluster | SyncCluster]":
+    """Like `ledgermq_cluster`, with toxiproxy on its links: for `partition`, `latency`, `links`."""
+    yield from _running(request, monkeypatch, toxiproxy=True)
 
 
 @pytest.fixture(scope="session")
@@ -49,12 +57,12 @@ def ledgermq_session_cluster() -> "Iterator[SyncCluster]":
 
 
 def _running(
-    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, *, grpc: bool
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, *, grpc: bool = False, toxiproxy: bool = False
 ) -> "Iterator[Cluster | SyncCluster]":
     from ledgermq.testing import Cluster, cluster  # noqa: PLC0415  # see above
 
     _warn_of_running_clients()
-    with cluster(grpc=grpc) as running:
+    with cluster(grpc=grpc, toxiproxy=toxiproxy) as running:
         monkeypatch.setenv("NAMESRV_ADDR", running.nameserver)
         if grpc:
             monkeypatch.setenv("ROCKETMQ_ENDPOINT", running.endpoint)

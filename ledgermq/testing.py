@@ -13,6 +13,7 @@
 
 `with cluster() as c:` does the same without `await`. pytest offers the fixture `ledgermq_cluster`,
 with `await` in tests that are coroutines and without it in others; `NAMESRV_ADDR` has the address.
+`cluster(toxiproxy=True)` and the fixture `ledgermq_chaos_cluster` can also cut and slow links.
 
 A cluster has a name server and three brokers, on free ports, with their data in a temporary folder.
 They end with the block, and also when the test run is interrupted or killed.
@@ -36,17 +37,29 @@ from ledgermq.client.routing.nameservers import TEST_CLUSTERS
 from ledgermq.errors import InvalidArgument, WrongType
 from ledgermq.local import Cluster as Processes
 from ledgermq.local import Node, TrialError
-from ledgermq.local.chaos import redelivery
-from ledgermq.local.chaos.redelivery import ForbiddenFaultError, NoVictimError
-from ledgermq.local.chaos.traffic import Traffic, Unanswered, is_own_topic
-from ledgermq.local.keeper import temporary_cluster
-from ledgermq.local.layout import PROXY, find_node
+from ledgermq.local.chaos.catalogue import redelivery
+from ledgermq.local.chaos.catalogue.redelivery import ForbiddenFaultError, NoVictimError
+from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, is_own_topic
+from ledgermq.local.cluster.temporary import temporary_cluster
+from ledgermq.local.cluster.settings import link_host_problem
+from ledgermq.local.cluster.state import look
+from ledgermq.local.faults import healing, network, signals, targets
+from ledgermq.local.faults.fault import AsyncFault, Fault
+from ledgermq.local.faults.proxying import verify
+from ledgermq.local.machine.waiting import wait_for
+from ledgermq.local.toxiproxy.link_map import LinkMap
+from ledgermq.local.toxiproxy.program import find_toxiproxy
+from ledgermq.local.cluster.layout import FIRST_GROUP, PROXY
 
-__all__ = ["Cluster", "SyncCluster", "TrialError", "cluster", "drain"]
+__all__ = ["AsyncFault", "Cluster", "Fault", "SyncCluster", "TrialError", "cluster", "drain"]
 
 _Result = TypeVar("_Result")
 _VICTIM_S = 10.0
 _PAUSE_S = 0.05
+_NO_TOXIPROXY = (
+    "This cluster has no toxiproxy. Use the fixture ledgermq_chaos_cluster, or"
+    " cluster(toxiproxy=True)."
+)
 
 
 class SyncCluster:
@@ -57,6 +70,10 @@ class SyncCluster:
         endpoint: the address for clients of RocketMQ 5; "" without `grpc=True`.
         nodes: the names of the brokers.
         logs: the folder of all log files; it is removed at the end.
+        links: with `toxiproxy=True`, toxiproxy-python's `Proxy` of each link. A name has the
+            dialling end first: "n0-n1", "n0-namesrv", "clients-n0", "clients-group" to the group
+            address, "clients-namesrv" and "clients-proxy". Only the first kind works without the
+            address 127.0.0.2, which macOS lacks.
     """
 
     def __init__(self, processes: Processes) -> None:
@@ -65,15 +82,27 @@ class SyncCluster:
         self.endpoint = processes.settings.endpoint
         self.nodes = tuple(node.name for node in processes.nodes if node.group)
         self.logs = processes.settings.folder / "logs"
+        problem = link_host_problem() if processes.toxiproxy else _NO_TOXIPROXY
+        self.links: Mapping[str, Any] = LinkMap(processes.links, problem)
 
     def leader(self) -> str:
         """Return the name of the leader; wait until there is one.
 
+        A leader that is paused, or cut off from the majority, does not count.
+
         Raises:
             TrialError: no leader within 10 s.
         """
-        if node := self._processes.wait_for_leader():
-            return node.name
+
+        def listed() -> str | None:
+            node, state = self._processes.leader(), look(self._processes, ())
+            return node.name if node and state.reaches_majority(state.nodes[node.name]) else None
+
+        if name := wait_for(listed, _VICTIM_S):
+            return name
+        # It may be cut off from the name server.
+        if unlisted := look(self._processes).leader(FIRST_GROUP):
+            return unlisted.name
         running = ", ".join(node.name for node in self._processes.running()) or "none"
         raise TrialError(f"No broker leads within 10 s. Processes that run: {running}.")
 
@@ -105,6 +134,55 @@ class SyncCluster:
             self._processes.start()
         else:
             self._processes.restart(self._find(node))
+
+    def pause(self, node: str) -> Fault:
+        """Pause a node with SIGSTOP, until `heal` or the end of a `with` block.
+
+        Here and in the next two methods, a node is a name, "leader" or "follower".
+
+        Raises:
+            TrialError: there is no such node, or it does not run.
+        """
+        found = self._find(node)
+        if not self._processes.pid(found):
+            raise TrialError(f"{found.name} does not run, so it cannot be paused.")
+        return signals.pause(self._processes, [found])
+
+    def partition(self, node: str, *more: str) -> Fault:
+        """Cut brokers off from the other brokers, until `heal` or the end of a `with` block.
+
+        They still reach each other, and clients still reach them.
+
+        Raises:
+            TrialError: the cluster has no toxiproxy, or these are not some of its brokers.
+        """
+        nodes = self._linked([node, *more])
+        return network.cut(self._processes, network.around(self._processes, nodes))
+
+    def latency(self, node: str, other: str | None = None, *, ms: int) -> Fault:
+        """Delay links in each direction, until `heal` or the end of a `with` block.
+
+        Args:
+            node: the broker whose links to the other brokers are delayed.
+            other: only the links to this one.
+            ms: the delay in milliseconds; it replaces an earlier one of these links.
+
+        Raises:
+            TrialError: the cluster has no toxiproxy, or an argument is wrong.
+        """
+        if not isinstance(ms, int) or not 0 <= ms <= network.MAX_DELAY_MS:
+            raise TrialError(f"ms={ms!r} is not a whole number from 0 to {network.MAX_DELAY_MS}.")
+        nodes = self._linked([node, other] if other else [node])
+        pairs = network.pair_of(*nodes) if other else network.around(self._processes, nodes)
+        return network.latency(self._processes, pairs, ms)
+
+    def heal(self) -> None:
+        """End all pauses, partitions and delays, and wait until the brokers have caught up.
+
+        Dead nodes stay dead, and the toxics that you have added to `links` stay.
+        """
+        healing.heal(self._processes)
+        healing.settle(self._processes, FIRST_GROUP, self._processes.brokers)
 
     def deliver_again(self, group: str, seconds: float | timedelta = 3.0) -> int:
         """Move a consumer group back, so that it receives messages again; return their number.
@@ -192,7 +270,13 @@ class SyncCluster:
             time.sleep(_PAUSE_S)
 
     def _find(self, node: str) -> Node:
-        return find_node(self._processes.settings, node)
+        return targets.find(self._processes, node)
+
+    def _linked(self, names: list[str]) -> list[Node]:
+        if not self._processes.toxiproxy:
+            raise TrialError(_NO_TOXIPROXY)
+        verify(self._processes)
+        return targets.find_all(self._processes, names)
 
 
 class Cluster:
@@ -203,12 +287,13 @@ class Cluster:
         endpoint: the address for clients of RocketMQ 5; "" without `grpc=True`.
         nodes: the names of the brokers.
         logs: the folder of all log files; it is removed at the end.
+        links: the same as those of `SyncCluster`; their methods block for a millisecond.
     """
 
     def __init__(self, twin: SyncCluster) -> None:
         self._twin = twin
         self.nameserver, self.endpoint = twin.nameserver, twin.endpoint
-        self.nodes, self.logs = twin.nodes, twin.logs
+        self.nodes, self.logs, self.links = twin.nodes, twin.logs, twin.links
 
     async def leader(self) -> str:
         """Return the name of the leader; wait until there is one."""
@@ -225,6 +310,22 @@ class Cluster:
     async def restart(self, node: str | None = None) -> None:
         """Start a node again, stopping it first if it runs; by default all that do not run."""
         await asyncio.to_thread(self._twin.restart, node)
+
+    def pause(self, node: str) -> AsyncFault:
+        """Pause a node with SIGSTOP; use `await`, or `async with`."""
+        return AsyncFault(partial(self._twin.pause, node))
+
+    def partition(self, node: str, *more: str) -> AsyncFault:
+        """Cut brokers off from the other brokers; use `await`, or `async with`."""
+        return AsyncFault(partial(self._twin.partition, node, *more))
+
+    def latency(self, node: str, other: str | None = None, *, ms: int) -> AsyncFault:
+        """Delay the links of a broker, or those between two; use `await`, or `async with`."""
+        return AsyncFault(partial(self._twin.latency, node, other, ms=ms))
+
+    async def heal(self) -> None:
+        """End all pauses, partitions and delays, and wait until the brokers have caught up."""
+        await asyncio.to_thread(self._twin.heal)
 
     async def deliver_again(self, group: str, seconds: float | timedelta = 3.0) -> int:
         """Move a consumer group back, so that it receives messages again; return their number."""
@@ -244,8 +345,12 @@ class Cluster:
 
 
 @contextmanager
-def _test_cluster(conf: str, *, grpc: bool) -> Iterator[Processes]:
-    with temporary_cluster(conf, grpc=grpc) as processes:
+def _test_cluster(conf: str, *, grpc: bool, toxiproxy: bool) -> Iterator[Processes]:
+    program = find_toxiproxy(None, lambda _: None, may_build=True) if toxiproxy else None
+    client_links = toxiproxy and not link_host_problem()
+    with temporary_cluster(
+        conf, grpc=grpc, toxiproxy=program, client_links=client_links
+    ) as processes:
         TEST_CLUSTERS.add(address := processes.settings.name_server)
         try:
             yield processes
@@ -262,14 +367,18 @@ class cluster:
     Args:
         conf: configuration of all brokers, for example {"autoCreateTopicEnable": "false"}.
         grpc: also start mqproxy, which takes the gRPC clients of RocketMQ 5.
+        toxiproxy: lead all links through a toxiproxy of its own. If the program toxiproxy-server
+            is missing, the start raises a `TrialError` that says how to install it.
     """
 
-    def __init__(self, conf: Mapping[str, str] | None = None, *, grpc: bool = False) -> None:
+    def __init__(
+        self, conf: Mapping[str, str] | None = None, *, grpc: bool = False, toxiproxy: bool = False
+    ) -> None:
         for key in conf or ():
             if warning := BrokerConfig.why_unknown(key):
                 warnings.warn(f"conf: {warning}", stacklevel=2)
         lines = (f"{key}={value}" for key, value in (conf or {}).items())
-        self._running = _test_cluster("\n".join(lines), grpc=grpc)
+        self._running = _test_cluster("\n".join(lines), grpc=grpc, toxiproxy=toxiproxy)
 
     def __enter__(self) -> SyncCluster:
         return SyncCluster(self._running.__enter__())

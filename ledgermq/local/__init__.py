@@ -15,15 +15,14 @@ All methods block; in a coroutine use `asyncio.to_thread`. `Settings` has the de
 the folder and additional lines of configuration. Errors are `TrialError`, with the ends of the logs
 where a process has ended. The processes survive the program unless `stop` is called.
 
-Modules: `settings` and `layout` say what belongs to a cluster, `confs` writes its configuration
-files, `ports` and `processes` look at this machine, `name_server` asks who leads, `cluster` starts
-and stops, `removal` removes data, `keeper` ends temporary clusters with their program. `chaos`
-injects faults.
+Each folder has one job. `machine` handles processes and ports, and `toxiproxy` that server.
+`cluster` lays out, starts and watches a cluster, with or without proxies. `faults` breaks it, and
+`load` sends checked messages. `commands` has the commands, and `chaos` the runs with a report.
 """
 
 from .cluster import Cluster, Killed
 from .errors import TrialError
-from .layout import Node
-from .settings import Settings, on_free_ports
+from .cluster.layout import Node
+from .cluster.settings import Settings, on_free_ports
 
 __all__ = ["Cluster", "Killed", "Node", "Settings", "TrialError", "on_free_ports"]

@@ -17,9 +17,9 @@ from pathlib import Path
 from ledgermq.base.net.addresses import split_name_servers
 from ledgermq.remoting.acl.access import Access
 
-from . import processes
+from .machine import processes
 from .errors import NotRunningError, TrialError, WrongArgumentError
-from .name_server import NameServer
+from .machine.servers import NameServer
 
 # A closed connection can occupy the port for up to a minute; the start waits for it.
 START_TIMEOUT_S = 120.0

@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Generic, NamedTuple, TypeVar
 
-from ledgermq.local.chaos.calls import key_order_in_log, own_record, stored_once
+from ledgermq.local.chaos.auditing.calls import key_order_in_log, own_record, stored_once
 
 from .history import Delayed, History, KeyedHistory, MaxSeen, Outcome, Queue, Send, Transaction
 

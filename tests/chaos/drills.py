@@ -8,10 +8,10 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from ledgermq.local.chaos.faults import KINDS
-from ledgermq.local.chaos.figures import outage_ms, percentile
-from ledgermq.local.chaos.nemesis import Nemesis
-from ledgermq.local.chaos.record import RunRecord
+from ledgermq.local.chaos.catalogue.faults import KINDS
+from ledgermq.local.chaos.results.figures import outage_ms, percentile
+from ledgermq.local.chaos.catalogue.nemesis import Nemesis
+from ledgermq.local.chaos.results.record import RunRecord
 from tests.support import until
 
 from .field import Field, direct, running_field
@@ -42,7 +42,7 @@ async def _sends_meanwhile(
 ) -> Sends:
     nemesis = Nemesis(field, Random(0), record)
     brief = replace(KINDS[kind], least_s=0.2, most_s=0.5)
-    async with sending(field.name_servers_for("clients"), TOPIC) as sends:
+    async with sending(field.settings.name_server, TOPIC) as sends:
         record.answers_ns = sends.answered_ns
         for number in range(1, times + 1):
             await _flowing(sends)

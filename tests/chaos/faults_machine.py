@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from random import Random
 
-from ledgermq.local.chaos.faults import Victims, fault, leader
-from ledgermq.local.layout import Node
+from ledgermq.local.chaos.catalogue.faults import Victims, fault, leader
+from ledgermq.local.cluster.layout import Node
 
 from .field import LAYOUT, Field
 

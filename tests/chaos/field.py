@@ -8,12 +8,11 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from ledgermq.local.chaos import field
-from ledgermq.local.chaos.toxiproxy import ToxiproxyServer
-from ledgermq.local.chaos.toxiproxy_program import MODULE, VERSION
-from ledgermq.local.layout import Node, relay
-from ledgermq.local.settings import LOCAL_HOST
-from tests.support import go
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.layout import Node, relay
+from ledgermq.local.cluster.settings import LOCAL_HOST, on_free_ports
+from ledgermq.local.machine.ports import release_block
+from tests.support.toxiproxy import toxiproxy
 from tests.support.cluster import ROOT
 from tests.support.ports import reserve_port
 
@@ -33,17 +32,18 @@ transactionCheckMax=1000
 """
 
 
-class Field(field.Field):
+class Field(Cluster):
     """A group behind toxiproxy; its last broker has a small disk if this user can mount one."""
 
-    def __init__(
-        self, folder: Path, server: ToxiproxyServer, *, size: int = 3, conf: str = ""
-    ) -> None:
-        super().__init__(folder, server, size=size, extra_conf=CONF + conf)
-        self.server = server
+    def __init__(self, folder: Path, *, size: int = 3, conf: str = "") -> None:
+        settings = on_free_ports(folder, extra_conf=CONF + conf)
+        super().__init__(
+            replace(
+                settings, toxiproxy=toxiproxy(), client_links=True, name_servers=2, group_size=size
+            )
+        )
         # It dials through the clients' links.
-        dialled = self.name_servers_for(field.CLIENTS)
-        self.relay = replace(relay(self.settings), port=reserve_port(-2, 2), name_servers=dialled)
+        self.relay = replace(relay(self.settings), port=reserve_port(-2, 2))
         for node in self.brokers:
             node.store.mkdir(parents=True)
             self.machine_of(node).write_bytes(LAYOUT.pack(0, 0))
@@ -95,12 +95,12 @@ class Field(field.Field):
 @contextmanager
 def running_field(folder: Path, size: int = 3, conf: str = "") -> Iterator[Field]:
     """Run toxiproxy, which Go builds once, and a group behind it; `conf`: further lines."""
-    program = go.install(MODULE, VERSION, "server")
-    with (
-        ToxiproxyServer(program, folder) as server,
-        Field(folder, server, size=size, conf=conf) as running,
-    ):
-        yield running
+    field = Field(folder, size=size, conf=conf)
+    try:
+        with field:
+            yield field
+    finally:
+        release_block(field.settings.namesrv_port)
 
 
 def direct(node: Node) -> str:

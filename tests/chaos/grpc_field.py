@@ -9,10 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from toxiproxy.api import APIConsumer
-from toxiproxy.proxy import Proxy
-
-from ledgermq.local.chaos.toxiproxy import ToxiproxyServer, poisoned
+from ledgermq.local.faults.network import Toxics
+from ledgermq.local.toxiproxy.api import Api, Link
+from tests.support.toxiproxy import new_link
 from tests.support.certificates import Authority
 from tests.support.cluster import CLUSTER_NAME, HOST, Cluster, Node, PythonLauncher
 from tests.support.ports import reserve_port
@@ -58,9 +57,9 @@ class GrpcField:
         self,
         folder: Path,
         setup: Setup,
-        links: ToxiproxyServer,
+        links: Api,
         name_servers: str,
-        broker_links: Sequence[Proxy],
+        broker_links: Sequence[Link],
         launcher: PythonLauncher | None = None,
     ) -> None:
         self.folder, self.setup = folder, setup
@@ -76,7 +75,7 @@ class GrpcField:
         keys |= _KEYS | {"namesrvAddr": self.name_servers} | dict(self.setup.keys)
         keys |= _USER_KEYS if self.setup.has_users else {}
         self.serving, _ = (self._cluster.add_proxy(f"proxy{n}", **keys) for n in range(2))
-        self.client_link = self._links.proxy(self.folder.name, self.endpoint, self.serving.address)
+        self.client_link = new_link(self._links, self.folder.name, self.endpoint, self.serving.address)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -86,7 +85,7 @@ class GrpcField:
         """Lead the clients to the other proxy, which ends their connections; return the first."""
         first = self.serving
         self.serving = next(proxy for proxy in self._cluster.proxies if proxy is not first)
-        APIConsumer.post(f"/proxies/{self.folder.name}", json={"upstream": self.serving.address})
+        self.client_link.call("POST", body={"upstream": self.serving.address})
         return first
 
     # --- faults: each lasts while its block runs ------------------------------------------------
@@ -107,10 +106,10 @@ class GrpcField:
         self._cluster.restart(first)
 
     def lose_responses_of_proxy(self) -> AbstractContextManager[object]:
-        return poisoned([self.client_link], "timeout", timeout=0)
+        return Toxics([self.client_link], "timeout", timeout=0)
 
     def lose_responses_of_brokers(self) -> AbstractContextManager[object]:
-        return poisoned(self.broker_links, "timeout", timeout=0)
+        return Toxics(self.broker_links, "timeout", timeout=0)
 
 
 FAULTS: dict[str, Callable[[GrpcField], AbstractContextManager[object]]] = {

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from typing import Self
 
-from ledgermq.local.chaos.calls import Call
+from ledgermq.local.chaos.auditing.calls import Call
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.interop.grpc_clients import grpc_client

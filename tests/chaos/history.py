@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from ledgermq.local.chaos.calls import CallLog
+from ledgermq.local.chaos.auditing.calls import CallLog
 
 
 class Queue(NamedTuple):

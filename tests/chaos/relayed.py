@@ -12,8 +12,8 @@ from functools import partial
 from random import Random
 
 from ledgermq import ClientError, Consumer, SimpleConsumer
-from ledgermq.local.chaos.calls import CallLog
-from ledgermq.local.chaos.faults import Kind, Victims
+from ledgermq.local.chaos.auditing.calls import CallLog
+from ledgermq.local.chaos.catalogue.faults import Kind, Victims
 from tests.support import until, wait_until
 
 from . import senders

@@ -11,9 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from ledgermq.local.chaos import faults_network
-from ledgermq.local.chaos.nemesis import Nemesis
-from ledgermq.local.chaos.record import RunRecord
+from ledgermq.local.chaos.catalogue import faults_network
+from ledgermq.local.chaos.catalogue.nemesis import Nemesis
+from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.local.chaos.running.terms import noting_terms
 from ledgermq.local.errors import TrialError
 from tests.support import until
 
@@ -92,6 +93,7 @@ def run(
         field.start_relay()
         try:
             with ExitStack() as stack:
+                stack.enter_context(noting_terms(field.settings, record))
                 load = None
                 if plan.grpc:
                     load = stack.enter_context(grpc_clients(field, plan.grpc, history.grpc))
@@ -119,7 +121,7 @@ async def _run_clients_and_faults(
     tell: Callable[[str], None],
     load: GrpcLoad | None,
 ) -> None:
-    clients = field.name_servers_for("clients")
+    clients = field.settings.name_server
     workload = Workload(
         history, record, field.addresses, clients, Random(rng.random()), plan.pause_s
     )

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from itertools import count
 
 from ledgermq import ClientError, Producer
-from ledgermq.local.chaos.calls import Call, CallLog
-from ledgermq.local.chaos.traffic import Traffic
+from ledgermq.local.chaos.auditing.calls import Call, CallLog
+from ledgermq.local.chaos.auditing.traffic import Traffic
 from ledgermq.remoting.message import parse_offset_msg_id
 
 TOPIC, TASKS = "Calls", "tasks"

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from ledgermq.local.chaos.toxiproxy_program import MODULE, VERSION
+from ledgermq.local.toxiproxy.program import MODULE, VERSION
 from tests.support import go
 from tests.support.cluster import ROOT
 
@@ -48,5 +48,3 @@ def audit(shop: Path) -> dict[str, Any]:
     return found
 
 
-def toxiproxy() -> Path:
-    return go.install(MODULE, VERSION, "server")

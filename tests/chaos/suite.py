@@ -4,8 +4,8 @@ import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from ledgermq.local.chaos.faults import KINDS
-from ledgermq.local.chaos.record import RunRecord
+from ledgermq.local.chaos.catalogue.faults import KINDS
+from ledgermq.local.chaos.results.record import RunRecord
 from tests.support.tracebacks import ServerLogs, unexpected
 
 from .grpc_field import Setup

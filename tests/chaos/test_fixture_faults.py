@@ -11,9 +11,9 @@ import pytest
 
 from ledgermq import Admin, Consumer, Producer, SimpleConsumer, sync
 from ledgermq.errors import WrongType
-from ledgermq.local.chaos import redelivery
-from ledgermq.local.cluster import wait_for
-from ledgermq.local.name_server import Server
+from ledgermq.local.chaos.catalogue import redelivery
+from ledgermq.local.machine.waiting import wait_for
+from ledgermq.local.machine.servers import Server
 from ledgermq.testing import Cluster, SyncCluster, TrialError
 from tests.support import until
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq.local.chaos.situations import BUGS
+from ledgermq.local.chaos.results.situations import BUGS
 from tests.support.cluster import ROOT
 
 from .shop import make_shop, report, run, toxiproxy

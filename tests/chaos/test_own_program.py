@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from ledgermq import sync, testing
-from ledgermq.local.chaos.audit import read_audit
+from ledgermq.local.chaos.auditing.audit import read_audit
 from ledgermq.local.chaos.plan import DRILL
-from ledgermq.local.chaos.watch import Watch
+from ledgermq.local.chaos.auditing.watch import Watch
 from tests.support.cluster import ROOT
 
 from .shop import audit, environment, make_shop, report, run, toxiproxy

@@ -20,7 +20,7 @@ import pytest
 from click.testing import CliRunner
 
 from ledgermq import sync
-from ledgermq.local import processes
+from ledgermq.local.machine import processes
 from ledgermq.local.cli import cli
 from tests.chaos.test_doctor import MachineLauncher, doctor, with_machine
 from tests.support import wait_until

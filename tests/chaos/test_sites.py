@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.shop import make_shop, run, toxiproxy
+from tests.chaos.shop import make_shop, run
+from tests.support.toxiproxy import toxiproxy
 from tests.support.cluster import ROOT
 from tests.unit.docs.blocks import blocks_of
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from ledgermq.local import processes
-from ledgermq.local.chaos import children, workers
-from ledgermq.local.chaos.record import CommandRecord
-from ledgermq.local.chaos.workers import Worker
-from ledgermq.local.cluster import wait_for
+from ledgermq.local.machine import processes
+from ledgermq.local.chaos.running import children, workers
+from ledgermq.local.chaos.results.record import CommandRecord
+from ledgermq.local.chaos.running.workers import Worker
+from ledgermq.local.machine.waiting import wait_for
 
 pytestmark = pytest.mark.chaos
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.chaos
 SLOW_CHILD = "sh -c 'trap \"sleep 0.3; echo drained; exit\" TERM; echo $$; sleep 600 & wait'; true"
 ORPHANED = """
 import os, time
-from ledgermq.local.chaos.children import Child
+from ledgermq.local.chaos.running.children import Child
 child = Child(["sh", "-c", "sleep 600 & echo $!; wait"], os.environ, [])
 time.sleep(600)
 """

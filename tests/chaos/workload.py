@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from ledgermq import Consumer, MessageExt, NameServerUnreachable
-from ledgermq.local.chaos.record import RunRecord
+from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.offset import (
@@ -168,6 +168,7 @@ class Workload:
         offset: int = -1,
     ) -> None:
         ended_ns = _now()
+        self.record.note_send(begun_ns, ended_ns, is_acknowledged=outcome is Outcome.OK)
         for i, value in enumerate(values):
             at = offset + i if outcome is Outcome.OK else -1
             self.history.sends.append(Send(producer, value, queue, begun_ns, ended_ns, outcome, at))

@@ -13,7 +13,7 @@ from pathlib import Path
 from shutil import copytree
 from tempfile import TemporaryDirectory, mkdtemp
 
-from ledgermq.local.ports import release_block, reserve_block
+from ledgermq.local.machine.ports import release_block, reserve_block
 from tests.interop import jvm
 from tests.interop.grpc_clients import PYTHON
 from tests.interop.old_clients import python_package

@@ -22,7 +22,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.group.exports import Exports
 from ledgermq.broker.group.node import Node
-from ledgermq.local.confs import ENOUGH_FREE_BYTES
+from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
 from ledgermq.namesrv.app import NamesrvApp
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.namesrv.route_table import RouteTable

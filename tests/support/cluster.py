@@ -24,7 +24,7 @@ from typing import Any, Protocol, Self
 
 import msgspec
 
-from ledgermq.local.confs import ENOUGH_FREE_BYTES
+from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import find_credentials
 from ledgermq.remoting.codes import RequestCode

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ledgermq.local.ports import release_block, reserve_block
+from ledgermq.local.machine.ports import release_block, reserve_block
 
 # The usable ports of a block; the next one is its guard.
 BLOCK = 99

@@ -23,7 +23,7 @@ from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.broker.state.table_file import TableFile
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.host import Host
-from ledgermq.local.confs import ENOUGH_FREE_BYTES
+from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request

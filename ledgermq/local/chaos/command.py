@@ -11,15 +11,17 @@ from pathlib import Path
 
 import click
 
+from ledgermq.local.cluster.settings import link_host_problem
 from ledgermq.local.errors import TrialError, WrongArgumentError
-from ledgermq.local.typed import program as typed
+from ledgermq.local.cluster.typed import program as typed
 
-from . import faults_network, verdict
-from .faults import KINDS, of_cluster
-from .figures import many
-from .findings import CONSUMED, ONCE, TESTED, hits, summary
+from .catalogue import faults_network
+from .results import verdict
+from .catalogue.faults import KINDS, of_cluster
+from .results.figures import many
+from .results.findings import CONSUMED, ONCE, TESTED, hits, summary
 from .plan import DRILL, SERVICE_TIME_LIMIT_S, Plan
-from .record import (
+from .results.record import (
     FOR_PROGRAMS,
     FOR_SERVICES,
     INTERRUPTED,
@@ -28,9 +30,9 @@ from .record import (
     ProgramRecord,
     RunRecord,
 )
-from .shrink import MAX_RUNS, Kinds, fails_alike, shrink
-from .situations import coverage
-from .toxiproxy_program import SERVER, find_toxiproxy
+from .results.shrink import MAX_RUNS, Kinds, fails_alike, shrink
+from .results.situations import coverage
+from ledgermq.local.toxiproxy.program import SERVER, find_toxiproxy
 
 # Imported because it adds its faults to the catalogue.
 CATALOGUE = (faults_network,)
@@ -178,7 +180,7 @@ def _drill_kinds(kinds: tuple[str, ...], *, needs_program: bool) -> tuple[str, .
 
 def _run_seeds(plan: Plan, seeds: int, toxiproxy: Path | None, out: Path, *, shrinks: bool) -> int:
     """Run consecutive seeds, and shrink only the first failure; return the exit code."""
-    from .report import seed_folder, write_report  # noqa: PLC0415 (slow to import)
+    from .results.report import seed_folder, write_report  # noqa: PLC0415 (slow to import)
 
     runs: list[tuple[RunRecord, ProgramRecord]] = []
     for seed in range(plan.seed, plan.seed + seeds):
@@ -201,7 +203,7 @@ def _run_seeds(plan: Plan, seeds: int, toxiproxy: Path | None, out: Path, *, shr
 def _run_and_report(
     plan: Plan, toxiproxy: Path | None, out: Path, *, shrinks: bool
 ) -> tuple[RunRecord, ProgramRecord]:
-    from .report import write_report  # noqa: PLC0415 (slow to import)
+    from .results.report import write_report  # noqa: PLC0415 (slow to import)
 
     _tell(f"Starting two name servers, three brokers and mqproxy; seed {plan.seed:#x} ...")
     record, program = _run(plan, toxiproxy)
@@ -217,7 +219,7 @@ def _run_and_report(
 
 
 def _run(plan: Plan, toxiproxy: Path | None) -> tuple[RunRecord, ProgramRecord]:
-    from .program import run  # noqa: PLC0415 (slow to import)
+    from .running.program import run  # noqa: PLC0415 (slow to import)
 
     record = run(plan, _tell)
     record.again = _command_line(plan, toxiproxy)
@@ -268,7 +270,7 @@ def _shrink(
     plan: Plan, toxiproxy: Path | None, failed: RunRecord, program: ProgramRecord, out: Path
 ) -> str:
     """Repeat a failed run with fewer kinds of faults; return the result in a sentence."""
-    from .report import write_report  # noqa: PLC0415 (slow to import)
+    from .results.report import write_report  # noqa: PLC0415 (slow to import)
 
     failure = verdict.failure(failed, program)
     assert failure
@@ -311,6 +313,8 @@ def _toxiproxy_for(kinds: tuple[str, ...], named: Path | None) -> Path | None:
     """Return the server's program; None if it is missing, and no named fault needs it."""
     on_links = [name for name in kinds if name in KINDS and KINDS[name].on_links]
     try:
+        if problem := link_host_problem():
+            raise TrialError(problem)
         return find_toxiproxy(named, _tell, may_build=bool(on_links) or not kinds)
     except TrialError as e:
         if on_links:

@@ -40,7 +40,7 @@ class Plan:
     @property
     def program(self) -> tuple[str, ...]:
         """The command that produces the load."""
-        return self.command or (sys.executable, "-P", "-m", f"{__package__}.own_load")
+        return self.command or (sys.executable, "-P", "-m", f"{__package__}.running.own_load")
 
     @property
     def is_service(self) -> bool:

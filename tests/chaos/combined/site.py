@@ -8,16 +8,14 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from toxiproxy.proxy import Proxy
-
-from ledgermq.local.chaos.toxiproxy import ToxiproxyServer
+from ledgermq.local.toxiproxy.api import Link
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.chaos.grpc_field import GrpcField, Setup
 from tests.chaos.grpc_load import CREATE_TOPIC, CREATE_USER, GrpcLoad
 from tests.chaos.history import KeyedHistory
-from tests.chaos.shop import toxiproxy
+from tests.support.toxiproxy import new_link, running_toxiproxy
 from tests.support.cluster import ROOT as CHECKOUT
 from tests.support.cluster import Cluster, Node, PythonLauncher, ask
 from tests.support.users import ROOT, USER_KEYS
@@ -65,10 +63,10 @@ class Site:
         self._added = 0
         (folder / "archive").mkdir()
         self._stack = ExitStack()
-        self._broker_links: list[Proxy] = []
+        self._broker_links: list[Link] = []
         self._links = None
         if has_links:
-            self._links = self._stack.enter_context(ToxiproxyServer(toxiproxy(), folder))
+            self._links = self._stack.enter_context(running_toxiproxy(folder))
 
     def stop(self) -> None:
         """Kill all processes."""
@@ -96,7 +94,7 @@ class Site:
     def link(self, node: Node) -> None:
         """Give a new node its link, if the site has links."""
         if self._links:
-            link = self._links.proxy(str(node.port), self._listed(node), node.address)
+            link = new_link(self._links, str(node.port), self._listed(node), node.address)
             self._broker_links.append(link)
 
     def _listed(self, node: Node) -> str:

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from ledgermq import sync
-from ledgermq.local.name_server import Server
+from ledgermq.local.machine.servers import Server
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.drill.containers.clients import check_grpc

@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from ledgermq.local.keeper import temporary
+from ledgermq.local.machine.keeper import temporary
 
 
 def test_keeper_kills_only_the_processes_of_its_folder(tmp_path: Path) -> None:

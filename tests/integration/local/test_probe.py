@@ -2,10 +2,10 @@
 
 import asyncio
 
-from ledgermq.local.chaos.calls import Call
-from ledgermq.local.chaos.probe import check_log
-from ledgermq.local.chaos.record import RunRecord
-from ledgermq.local.chaos.traffic import PROBE_TOPIC
+from ledgermq.local.chaos.auditing.calls import Call
+from ledgermq.local.chaos.running.probe import check_log
+from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.local.chaos.auditing.traffic import PROBE_TOPIC
 from tests.support.brokers import Brokers, pull_all
 
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.local import processes, shutdown
+from ledgermq.local.machine import processes
+from ledgermq.local import shutdown
 from ledgermq.local.errors import TrialError
 from tests.unit.shell import sh
 

@@ -12,7 +12,8 @@ from ledgermq.base.net.tls.contexts import ServerTls
 from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft.core import RaftCore
-from ledgermq.local import cli, processes, ready
+from ledgermq.local import cli
+from ledgermq.local.machine import processes, ready
 from ledgermq.proxy.http2.server import GrpcServer
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response

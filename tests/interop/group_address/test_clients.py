@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from ledgermq import sync
-from ledgermq.local.slow_leader import slowed
+from ledgermq.local.faults.signals import slowed
 from ledgermq.remoting.acl.credentials import Credentials
 from tests.interop.group_address.conftest import ONE_ROUTE, available, check_messages, woken
 from tests.interop.java_client import DefaultJavaClient, Session, mqadmin

@@ -9,7 +9,7 @@ import pytest
 
 from ledgermq import Admin, Consumer, Producer
 from ledgermq.base.net.open_files import raise_file_limit
-from ledgermq.local.layout import RELAY, find_node
+from ledgermq.local.cluster.layout import RELAY, find_node
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request

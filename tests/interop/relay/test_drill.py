@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from ledgermq.local.slow_leader import slowed
+from ledgermq.local.faults.signals import slowed
 from tests.interop.group_address.conftest import available, check_messages
 from tests.interop.traffic import CLIENTS, Traffic
 

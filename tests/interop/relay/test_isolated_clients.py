@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from ledgermq import sync
-from ledgermq.local.ports import has_listener
+from ledgermq.local.machine.ports import has_listener
 from tests.interop.group_address.conftest import available
 from tests.interop.java_client import REBALANCE, JavaClient
 from tests.interop.old_clients import CppClient, GoClient

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.local.chaos.calls import Call, CallLog
+from ledgermq.local.chaos.auditing.calls import Call, CallLog
 from tests.chaos.checker import MS, check
 from tests.chaos.history import (
     Commit,

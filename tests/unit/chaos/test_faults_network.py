@@ -3,8 +3,8 @@
 from random import Random
 from unittest.mock import Mock
 
-from ledgermq.local.chaos import faults_network
-from ledgermq.local.chaos.field import GROUP
+from ledgermq.local.chaos.catalogue import faults_network
+from ledgermq.local.cluster.layout import GROUP
 from tests.support import until
 
 

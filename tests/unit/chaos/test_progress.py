@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ledgermq.local.chaos import nemesis
-from ledgermq.local.chaos.faults import KINDS
-from ledgermq.local.chaos.record import RunRecord
+from ledgermq.local.chaos.catalogue import nemesis
+from ledgermq.local.chaos.catalogue.faults import KINDS
+from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.errors import TrialError
 from tests.chaos import progress, relayed, run
 

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.local.chaos import findings, program, verdict
+from ledgermq.local.chaos.results import findings, verdict
+from ledgermq.local.chaos.running import program
 from ledgermq.local.chaos.command import chaos
-from ledgermq.local.chaos.figures import S
-from ledgermq.local.chaos.record import (
+from ledgermq.local.chaos.results.figures import S
+from ledgermq.local.chaos.results.record import (
     BACKLOG,
     CHECKED,
     FAILED_SEND,
@@ -26,9 +27,9 @@ from ledgermq.local.chaos.record import (
     TopicAudit,
     reading,
 )
-from ledgermq.local.chaos.report import as_html, as_json
-from ledgermq.local.chaos.situations import BUGS, coverage
-from ledgermq.local.chaos.suspects import likely_bugs
+from ledgermq.local.chaos.results.report import as_html, as_json
+from ledgermq.local.chaos.results.situations import BUGS, coverage
+from ledgermq.local.chaos.results.suspects import likely_bugs
 from tests.support.cluster import ROOT
 
 BOOKS = reading("books", "Orders")

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.local.chaos import toxiproxy_program
-from ledgermq.local.chaos.toxiproxy_program import find_toxiproxy
+from ledgermq.local.toxiproxy import program as toxiproxy_program
+from ledgermq.local.toxiproxy.program import find_toxiproxy
 from ledgermq.local.errors import TrialError
 
 GO = 'echo "$2" >"$GOBIN/server"'

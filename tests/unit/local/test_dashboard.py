@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from ledgermq.local import cli, dashboard
+from ledgermq.local import cli
+from ledgermq.local.commands import dashboard
 
 FILE = "server.port = 8082\nrocketmq.config.namesrvAddr = 10.0.0.1:9876;10.0.0.2:9876\n"
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ledgermq.local import ports
+from ledgermq.local.machine import ports
 from ledgermq.local.errors import PortTakenError, TrialError
 from ledgermq.process.port_users import users_of
 from tests.support.ports import reserve_port

@@ -4,9 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.local import cli, cluster
+from ledgermq.local import cli
+from ledgermq.local.cluster import cluster
 from ledgermq.local.cluster import Cluster
-from ledgermq.local.name_server import Server
+from ledgermq.local.machine.servers import Server
 
 
 @pytest.mark.parametrize("stays_missing", [False, True])

@@ -8,7 +8,8 @@ import pytest
 from ledgermq.base import tools
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.tls.certificates import load_test_certificate
-from ledgermq.local import TrialError, processes
+from ledgermq.local import TrialError
+from ledgermq.local.machine import processes
 from ledgermq.process import port_users
 
 

@@ -10,7 +10,7 @@ from ledgermq.broker.log.disk_gauge import DiskGauge, read_disks
 from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse, reported_excess, reported_percent
 from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
 from ledgermq.broker.log.reserved_room import Append, Waiting
-from ledgermq.local.confs import ENOUGH_FREE_BYTES
+from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
 from tests.support.disks import disk_at
 
 GIB = 1 << 30

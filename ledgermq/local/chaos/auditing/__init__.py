@@ -1,0 +1,1 @@
+"""Measures the traffic of a program from what the brokers have stored."""

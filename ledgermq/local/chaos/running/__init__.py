@@ -1,0 +1,1 @@
+"""Runs a program, its workers and the probe during the faults."""

@@ -1,0 +1,149 @@
+"""Breaks and repairs a local cluster for the dashboard, with the faults of the commands."""
+
+import asyncio
+import logging
+import threading
+from contextlib import ExitStack, closing
+
+from ledgermq.base.override import override
+from ledgermq.dashboard.drill import SLOW_MS, Drill, DrillNode, DrillState, LoadState
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.layout import Node
+from ledgermq.local.cluster.settings import Settings
+from ledgermq.local.cluster.state import look
+from ledgermq.local.errors import TrialError, WrongArgumentError
+from ledgermq.local.faults import healing, network, signals
+from ledgermq.local.faults.proxying import with_proxies
+from ledgermq.local.load import Load
+
+from .load import finish, own_load
+
+log = logging.getLogger(__name__)
+
+
+class ClusterDrill(Drill):
+    """The brokers of one cluster; commands may change its deployment and its faults meanwhile."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._settings = cluster.settings
+        self._proxying = threading.Lock()
+        self._is_adding_proxies = False
+        self._load: Load | None = None
+        self._load_state = "ended"
+        self._load_lock, self._load_stack = threading.Lock(), ExitStack()
+
+    def close(self) -> None:
+        """End the load; the faults stay."""
+        self._load_stack.close()
+
+    def _cluster(self) -> Cluster:
+        return Cluster(self._settings.stored())
+
+    @override
+    async def state(self) -> DrillState:
+        return await asyncio.to_thread(self._state)
+
+    def _state(self) -> DrillState:
+        cluster = self._cluster()
+        state, addresses = look(cluster, ()), cluster.addresses
+        nodes = {}
+        for node in cluster.brokers:
+            each = state.nodes[node.name]
+            word = "runs" if each.works else "paused" if each.is_paused else "ended"
+            member = node.raft_id if node.peers else ""
+            nodes[addresses[node.name]] = DrillNode(node.group, member, word)
+        load = None
+        if self._load:
+            counts = self._load.counts
+            figures = counts.acknowledged, counts.received, counts.repeated, counts.lost
+            load = LoadState(self._load_state, *figures, self._load.problem)
+        return DrillState(
+            nodes,
+            frozenset(frozenset(addresses[name] for name in pair) for pair in state.cuts),
+            {frozenset(addresses[n] for n in pair): ms for pair, ms in state.delays_ms.items()},
+            "" if not cluster.toxiproxy else "runs" if state.has_links else "down",
+            self._is_adding_proxies,
+            load,
+        )
+
+    @override
+    async def do(self, what: str, address: str = "", other: str = "") -> None:
+        await asyncio.to_thread(self._do, what, address, other)
+
+    def _do(self, what: str, address: str, other: str) -> None:
+        with closing(self._cluster()) as cluster:
+            if what == "heal":
+                healing.heal(cluster)
+            elif what == "load":
+                self._start_load(cluster)
+            elif what == "stop_load":
+                self._stop_load(cluster)
+            elif what in {"isolate", "cut", "slow"}:
+                self._break_links(cluster, what, address, other)
+            else:
+                _break_process(cluster, what, _broker(cluster, address))
+
+    def _break_links(self, cluster: Cluster, what: str, address: str, other: str) -> None:
+        node = _broker(cluster, address)
+        is_pair = what == "cut" or (what == "slow" and other)
+        pairs = (
+            network.pair_of(node, _broker(cluster, other))
+            if is_pair
+            else network.around(cluster, [node])
+        )
+        with self._proxying:
+            try:
+                proxied = with_proxies(cluster, self._note_proxying)
+            finally:
+                self._is_adding_proxies = False
+            with closing(proxied):
+                if what == "slow":
+                    network.latency(proxied, pairs, SLOW_MS)
+                else:
+                    network.cut(proxied, network.uncut(proxied, pairs))
+
+    def _note_proxying(self, text: str) -> None:
+        self._is_adding_proxies = True
+        log.info("%s", text)
+
+    def _start_load(self, cluster: Cluster) -> None:
+        with self._load_lock:
+            if self._load_state == "ended":
+                self._load, _ = self._load_stack.enter_context(own_load(cluster))
+                self._load_state = "runs"
+
+    def _stop_load(self, cluster: Cluster) -> None:
+        def check(load: Load) -> None:
+            try:
+                with self._load_stack:
+                    finish(cluster, load)
+            except TrialError as e:
+                load.problem = str(e)
+            finally:
+                self._load_state = "ended"
+
+        with self._load_lock:
+            if self._load and self._load_state == "runs":
+                self._load_state = "checks"
+                threading.Thread(target=check, args=(self._load,), daemon=True).start()
+
+
+def _broker(cluster: Cluster, address: str) -> Node:
+    for node in cluster.brokers:
+        if cluster.addresses[node.name] == address:
+            return node
+    raise WrongArgumentError(f"The local cluster has no broker at '{address}'. Reload the page.")
+
+
+def _break_process(cluster: Cluster, what: str, node: Node) -> None:
+    if what == "kill":
+        cluster.kill([node])
+    elif what == "pause":
+        signals.pause(cluster, [node])
+    elif what == "resume":
+        signals.resume(cluster, [node])
+    elif what == "start":
+        with cluster.locked():
+            cluster.spawn([node])
+    else:
+        raise WrongArgumentError(f"There is no drill '{what}'.")

@@ -1,0 +1,104 @@
+"""The command `ledgermq load`, and the same load for the dashboard."""
+
+import fcntl
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+import click
+
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.state import look
+from ledgermq.local.errors import TrialError
+from ledgermq.local.load import Counts, Load, Shape
+
+from .current import quiet_clients, running_cluster, stored_settings
+
+TOPIC = "ledgermq-load"
+_MAX_LOADS = 8
+_SHOW_S = 1.0
+# The consumer of a load may need to find a new leader, and to take its queues again.
+_CHECK_S, _CHECK_WITHOUT_LEADER_S = 45.0, 1.0
+
+
+@contextmanager
+def own_load(cluster: Cluster) -> Iterator[tuple[Load, str]]:
+    """Send and consume in a topic that no other running load has; yield the load and the topic.
+
+    Raises:
+        TrialError: too many loads run.
+    """
+    for number in range(1, _MAX_LOADS + 1):
+        topic = TOPIC if number == 1 else f"{TOPIC}-{number}"
+        try:
+            lock = (cluster.settings.run / f"{topic}.lock").open("w")
+        except OSError as e:
+            raise TrialError(f"Cannot write {e.filename}: {e.strerror}.") from e
+        with lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                continue
+            with Load(cluster.settings.name_server, Shape(topic, consumes=True)) as running:
+                yield running, topic
+            return
+    raise TrialError(f"{_MAX_LOADS} loads run on this cluster already. End one of them first.")
+
+
+def finish(cluster: Cluster, running: Load) -> tuple[Counts, bool]:
+    """End a load with its check; return its counts, and whether all broker groups could work."""
+    state = look(cluster, ())
+    works = all(map(state.has_majority, cluster.groups))
+    if not cluster.settings.has_group:
+        works = all(map(cluster.works, cluster.brokers))
+    return running.check(_CHECK_S if works else _CHECK_WITHOUT_LEADER_S), works
+
+
+@click.command()
+def load() -> None:
+    """Send and consume until Ctrl-C, and count the messages; exit with 1 if one is lost."""
+    cluster = running_cluster()
+    quiet_clients()
+    with own_load(cluster) as (running, topic):
+        click.echo(f"Sending to the topic {topic}, and consuming it. Ctrl-C ends it.")
+        with suppress(KeyboardInterrupt):
+            _show(running)
+        click.echo(f"{_clear()}Waiting for the last messages ...")
+        counts, works = finish(Cluster(stored_settings()), running)
+    click.echo(_figures(counts))
+    if counts.lost:
+        raise TrialError(f"{counts.lost:,} acknowledged messages are lost.")
+    if not counts.acknowledged:
+        raise TrialError(f"No send was acknowledged: {running.problem or 'none has ended'}")
+    if counts.awaited and works:
+        cause = running.problem or "their queues have them"
+        raise TrialError(
+            f"{counts.awaited:,} acknowledged messages have not arrived in {_CHECK_S:.0f} s: {cause}"
+        )
+    if counts.awaited:
+        click.echo(f"Not checked: {counts.awaited:,}, because a broker group does not work now.")
+    else:
+        click.echo("Nothing is lost.")
+
+
+def _show(running: Load) -> None:
+    """Print the counts each second: on a terminal as one line that changes."""
+    while True:
+        pace = running.measure()
+        time.sleep(_SHOW_S)
+        line = _figures(running.counts)
+        if not pace.last_sent_s:
+            line += "   no send is acknowledged"
+        click.echo(f"{_clear()}{line}", nl=not sys.stdout.isatty())
+
+
+def _clear() -> str:
+    return "\r\x1b[K" if sys.stdout.isatty() else ""
+
+
+def _figures(counts: Counts) -> str:
+    return (
+        f"acknowledged {counts.acknowledged:,}, received {counts.received:,}, repeated"
+        f" {counts.repeated:,}, lost {counts.lost:,}"
+    )

@@ -1,0 +1,1 @@
+"""The program toxiproxy-server and its HTTP API."""
