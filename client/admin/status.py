@@ -29,6 +29,22 @@ class Traffic(NamedTuple):
     wait_ms: int | None
 
 
+class Drop(NamedTuple):
+    """Uncommitted entries that a node has removed from its log, because its leader has others."""
+
+    age_ms: int
+    entries: int
+
+
+class SeenLeader(NamedTuple):
+    """A leader that a node has known, and how long ago the node first and last saw it work."""
+
+    node: str
+    term: int
+    first_age_ms: int
+    last_age_ms: int
+
+
 class ArchiveStatus:
     """The archive's part of a status; only a leader reports how far the archive is behind."""
 
@@ -56,6 +72,14 @@ class BrokerStatus:
         node: the node's id in its broker group; empty at a master or slave.
         match_indexes: at a leader, the last entry that each other member shares with it.
         slow: at a leader, the nodes that do not keep up, each with its address and the reason.
+        heard_ms: how long ago the node has last heard each peer; a peer never heard is missing.
+            Followers hear each other only in elections. This and the following attributes are
+            None at older brokers.
+        reached_at: the address that it has dialled for each peer to which it is connected.
+        terms: the last terms of its log, each with its first index; oldest first.
+        leaders: the last leaders that it has known; oldest first. See `Elections`.
+        dropped_entries: the entries of all drops since its start.
+        drops: the last drops; oldest first.
     """
 
     def __init__(self, table: Mapping[str, str] | None = None) -> None:
@@ -83,6 +107,15 @@ class BrokerStatus:
         self.split_keys = table.get(route.SPLIT_KEYS, "").split()
         self.archive = ArchiveStatus(table)
 
+        self._read_node(table)
+        self._read_recent(table)
+
+        self.group_address = table.get(route.GROUP_ADDRESS, "")
+        self.address_holder = table.get(route.ADDRESS_HOLDER, "")
+        self.address_problem = table.get(route.ADDRESS_PROBLEM, "")
+        self.address_unused_by = table.get(route.ADDRESS_UNUSED, "")
+
+    def _read_node(self, table: Mapping[str, str]) -> None:
         self.node, self.role = table.get(route.NODE, ""), table.get(route.ROLE, "")
         self.store_id = table.get(route.STORE)
         self.term = _integer(table, route.TERM) or 0
@@ -99,10 +132,24 @@ class BrokerStatus:
         self.fenced = table.get(route.FENCED, "")
         self.too_few_peers = table.get(route.TOO_FEW_PEERS, "")
 
-        self.group_address = table.get(route.GROUP_ADDRESS, "")
-        self.address_holder = table.get(route.ADDRESS_HOLDER, "")
-        self.address_problem = table.get(route.ADDRESS_PROBLEM, "")
-        self.address_unused_by = table.get(route.ADDRESS_UNUSED, "")
+    def _read_recent(self, table: Mapping[str, str]) -> None:
+        self.heard_ms: dict[str, int] | None = None
+        self.reached_at: dict[str, str] | None = None
+        self.terms: dict[int, int] | None = None
+        self.leaders: list[SeenLeader] | None = None
+        self.drops: list[Drop] | None = None
+        self.dropped_entries = _integer(table, route.DROPPED_ENTRIES)
+        if self.dropped_entries is None:
+            return
+
+        def rows(key: str, separator: str = ":") -> list[list[str]]:
+            return [row.split(separator) for row in table.get(key, "").split()]
+
+        self.heard_ms = {peer: int(ms) for peer, ms in rows(route.HEARD)}
+        self.reached_at = {peer: "-".join(rest) for peer, *rest in rows(route.REACHED_AT, "-")}
+        self.terms = {int(term): int(first) for term, first in rows(route.TERMS)}
+        self.leaders = [SeenLeader(node, *map(int, rest)) for node, *rest in rows(route.LEADERS)]
+        self.drops = [Drop(*map(int, row)) for row in rows(route.DROPS)]
 
     def __repr__(self) -> str:
         return f"BrokerStatus({self.table!r})"

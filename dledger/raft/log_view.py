@@ -138,6 +138,10 @@ class LogView:
             index = end
         return tuple(out)
 
+    def last_terms(self, count: int) -> dict[int, int]:
+        """Return the first index of each of the last `count` terms, oldest first."""
+        return dict(zip(self._terms[-count:], self._firsts[-count:], strict=True))
+
     def last_within_runs(self, first: int, count: int) -> int:
         """Return the last index of `count` runs, counted from the one that contains `first`."""
         return self._run_end(bisect_right(self._firsts, first) - 1 + count) - 1
