@@ -1,0 +1,45 @@
+"""The status keys about a node's recent past, and the time without a leader that they give."""
+
+from pathlib import Path
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.broker.group.recent import recent_state
+from ledgermq.client.admin.elections import Elections
+from ledgermq.client.admin.status import BrokerStatus
+from tests.support import until
+from tests.support.brokers import Brokers
+
+
+async def test_status_has_peers_terms_and_leaders(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        first = await group.leader()
+        await until(lambda: len(first.log.heard_ms) == 2, what="both followers")
+        await group.send("T")
+        status = BrokerStatus(recent_state(first.log))
+        peers = {i: f"{m.host}:{m[1]}" for i, m in first.log.members.now.items()}
+        del peers[first.log.core.self_id]
+        assert status.reached_at == peers
+        assert status.heard_ms is not None
+        assert status.heard_ms.keys() == peers.keys()
+        assert (status.dropped_entries, status.drops) == (0, [])
+
+        old_term, begin_ms = first.log.core.term, mono_ms()
+        await group.crash(first.config.dleger_self_id)
+        second = await group.leader()
+        await until(lambda: second.node.ready, what="a ready leader")
+        real_ms = mono_ms() - begin_ms
+        status = BrokerStatus(second.replica.node_state())
+        assert status.terms == {old_term: 0, status.term: second.log.core.term_first_index}
+        elections = Elections()
+        elections.add(status, mono_ms())
+        newest = elections.all()[0]
+        assert (newest.node, newest.term) == (status.node, status.term)
+        assert newest.without_ms is not None
+        assert newest.without_ms <= real_ms + 300
+
+
+def test_an_older_broker_has_unknown_values() -> None:
+    status = BrokerStatus({"dLegerSelfId": "n0"})
+    assert status.heard_ms is status.reached_at is status.terms is status.leaders is None
+    assert status.dropped_entries is status.drops is None
