@@ -12,6 +12,8 @@ from .errors import InvalidArgument, WrongType
 
 Seconds = float | timedelta
 
+# The name server of clients and tools, if nothing names one.
+DEFAULT_ADDRESS = "localhost:9876"
 _LONGEST_S = 1e9
 # As seconds since 1970 these are 2001 to 5138, as milliseconds some days of 1970.
 _SECONDS_NOT_MS = range(10**9, 10**11)

@@ -44,7 +44,8 @@ class MissingCopies:
         self._since_ms = {m: self._since_ms.get(m, now_ms) for m in node.members.unreachable}
         away = [m for m, since_ms in self._since_ms.items() if now_ms - since_ms >= AWAY_MS]
         reports = away and (node.is_leader or not node.members.sees_majority)
-        report = _describe(self._group, away, len(node.members.voters)) if reports else ""
+        # A node that has just left counts too: the cost must be true.
+        report = _describe(self._group, self._since_ms, len(node.members.voters)) if reports else ""
         if report and (moved := [m for m in node.members.misplaced if m in away]):
             report += f". {_MOVED.format(', '.join(moved), self._group, moved[0].split()[0])}"
         if report and report != self.report:

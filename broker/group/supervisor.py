@@ -57,6 +57,8 @@ class Supervisor(BrokerService):
 
     @override
     def status(self) -> Mapping[str, str]:
+        if self._copies.report:
+            self._copies.check()
         found = {WAITING_FOR: self._engine.waiting_for, MISSING_COPIES: self._copies.report}
         found = {key: text for key, text in found.items() if text}
         found |= self._engine.advice.reports | self._engine.node_state()

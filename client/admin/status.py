@@ -9,6 +9,8 @@ from ledgermq.remoting.bodies import route
 
 # RocketMQ reports its uptime only as this text.
 _UPTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
+# A node without a leader asks its peers for votes within this time, by default.
+UNHEARD_MS = 2000
 
 
 class Traffic(NamedTuple):
@@ -158,6 +160,23 @@ class BrokerStatus:
     def leader(self) -> str:
         """At a follower, the address at which it reaches its leader."""
         return self.table.get(route.LEADER, "")
+
+    @property
+    def peers(self) -> set[str]:
+        """The other members that this node names; older followers name only unreachable ones."""
+        away = (*self.unreachable, *self.table.get(route.UNLINKED, "").split(", "))
+        return {*self.match_indexes, *(self.reached_at or ()), *(p.split()[0] for p in away if p)}
+
+    @property
+    def unheard(self) -> set[str]:
+        """The peers that owe this node a response, although their connections are open.
+
+        A follower with a leader expects nothing from the other followers.
+        """
+        if self.leader or route.NO_VOTE in self.table or self.heard_ms is None:
+            return set()
+        heard = {peer for peer, age_ms in self.heard_ms.items() if age_ms < UNHEARD_MS}
+        return set(self.reached_at or ()) - heard
 
     @property
     def disk_state(self) -> str:

@@ -12,7 +12,7 @@ from ledgermq.base.logger import get_logger
 from ledgermq.base.net import address_server
 from ledgermq.base.net.addresses import URL_SCHEMES, address_server_url, without_password
 from ledgermq.base.outage import Outage
-from ledgermq.client.arguments import name_servers
+from ledgermq.client.arguments import DEFAULT_ADDRESS, name_servers
 from ledgermq.client.connection.transport import Transport
 from ledgermq.client.errors import (
     BrokerRefused,
@@ -32,7 +32,6 @@ from .no_group import why_no_leader
 
 log = get_logger(__name__)
 
-DEFAULT_ADDRESS = "localhost:9876"
 ENVIRONMENT_KEY = "NAMESRV_ADDR"
 # The addresses of the clusters that `ledgermq.testing` runs in this process.
 TEST_CLUSTERS: set[str] = set()

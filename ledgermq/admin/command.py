@@ -19,7 +19,7 @@ from ledgermq.base.net.addresses import (
     address_server_url,
 )
 from ledgermq.client.admin.session import DEFAULT_TIMEOUT_MS, Session
-from ledgermq.client.arguments import name_servers
+from ledgermq.client.arguments import DEFAULT_ADDRESS, name_servers
 from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import AdminError, ClientError
 from ledgermq.process.event_loop import PlainLoop
@@ -136,7 +136,8 @@ def _shared_options(*, modifies: bool, asks: bool) -> Iterator[Callable[[Any], A
         default="",
         show_envvar=True,
         metavar="HOST:PORT",
-        help="Name servers, joined by ';', or the http:// URL of an address server.",
+        help="Name servers, joined by ';', or the http:// URL of an address server."
+        f" Default: {DEFAULT_ADDRESS}.",
     )
     yield JSON_OPTION
     if asks:
@@ -182,7 +183,7 @@ def _filled(question: str, options: dict[str, Any]) -> str:
 def _name_servers(text: str) -> list[str]:
     """Return the name servers in -n, or those of the address server that it or JAVA_OPT names."""
     if not text.startswith(URL_SCHEMES) and (text or ADDRESS_SERVER_DOMAIN not in os.environ):
-        return name_servers(text, "-n or NAMESRV_ADDR")
+        return name_servers(text or DEFAULT_ADDRESS, "-n or NAMESRV_ADDR")
     from ledgermq.base.net.address_server import fetch  # noqa: PLC0415 (slow, rarely needed)
 
     try:

@@ -1,13 +1,14 @@
 """`mqadmin groupStatus`, `transferLeader`: the nodes of a group. Upstream has no such commands."""
 
 import asyncio
+from collections.abc import Collection
 
 import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER_NAME
-from ledgermq.admin.output import Columns
+from ledgermq.admin.output import Cell, Columns
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.brokers import runtime_infos, transfer_leadership
 from ledgermq.client.admin.session import Session
@@ -29,8 +30,14 @@ _NODES = Columns(
         "#Behind": "behind",
     },
 )
+_ABSENCES = {
+    "DOWN": "is down: its group has no connection to it",
+    "SILENT": "is connected to its group, but does not respond here: it may be paused or cut off",
+}
 _TRANSFER_S = 10.0
 _POLL_S = 0.1
+# It counts as a number, so that its column stays aligned.
+_UNKNOWN = Cell("-", -1)
 
 
 async def _states(session: Session, broker: BrokerData) -> dict[str, BrokerStatus]:
@@ -40,6 +47,17 @@ async def _states(session: Session, broker: BrokerData) -> dict[str, BrokerStatu
         if isinstance(answer, LedgerMQError):
             output.warn(f"{address} does not answer: {answer}")
     return {a: answer for a, answer in found.items() if not isinstance(answer, LedgerMQError)}
+
+
+def _absent(leader: BrokerStatus, states: Collection[BrokerStatus]) -> dict[str, str]:
+    """Return the members that have not responded, each with its key in `_ABSENCES`."""
+    witnesses = [leader] if leader.node else states
+    members = {peer for state in witnesses for peer in state.peers}
+    linked = {peer for state in witnesses for peer in state.reached_at or ()}
+    if leader.node:
+        linked = members - {place.split()[0] for place in leader.unreachable}
+    absent = sorted(members - {state.node for state in states})
+    return {node: "SILENT" if node in linked else "DOWN" for node in absent}
 
 
 @subcommand(
@@ -70,6 +88,12 @@ async def group_status(common: CommonOptions, broker_name: str | None) -> None:
                 indexes = (last, state.commit_index, match, behind)
                 role, term = state.role_under(leader), state.term
                 rows.append((name, state.node, address, role, term, *indexes))
+            for node, role in _absent(leader, states.values()).items():
+                output.warn(f"{node} of {name} {_ABSENCES[role]}")
+                match = leader.match_indexes.get(node, -1)
+                known = (match, leader.last_index - match) if match >= 0 else (_UNKNOWN,) * 2
+                if not common.as_json:  # its rows are the nodes that respond
+                    rows.append((name, node, "-", role, *[_UNKNOWN] * 3, *known))
     output.show(_NODES.table(rows), as_json=common.as_json)
 
 

@@ -262,3 +262,23 @@ async def test_a_follower_that_was_asked_later_is_not_behind(name_server, broker
         }
     shown = await mqadmin("groupStatus", "-n", name_server, "--json")
     assert [row["behind"] for row in shown.json] == [0, 0]
+
+
+async def test_group_status_shows_members_that_do_not_respond(name_server, broker):
+    broker.figures |= {
+        "dLegerSelfId": "n0",
+        "dLegerRole": "LEADER",
+        "dLegerLastIndex": "10",
+        "dLegerMatchIndexes": "n1:-1 n2:7",
+        "dLegerUnreachable": "n1 at h:1",
+    }
+
+    shown = await mqadmin("groupStatus", "-n", name_server)
+    as_json = await mqadmin("groupStatus", "-n", name_server, "--json")
+
+    assert [line.split()[1:] for line in shown.lines[2:]] == [
+        ["n1", "-", "DOWN", "-", "-", "-", "-", "-"],
+        ["n2", "-", "SILENT", "-", "-", "-", "7", "3"],
+    ]
+    assert [row["node"] for row in as_json.json] == ["n0"]
+    assert f"n1 of {GROUP} is down" in as_json.err

@@ -357,3 +357,27 @@ async def test_notes_recent_dead_letters_without_a_finding(name_server, monkeypa
     [note] = [line for line in result.out.splitlines() if "dead letters" in line]
     assert note.startswith("The group mail has dead letters: 3 in all")
     assert "mqadmin replayDeadLetters -g mail" in note
+
+
+@pytest.mark.parametrize(
+    ("first_id", "role", "problem"),
+    [
+        (0, "LEADER", "a partition cuts n1 off from the leader of g"),
+        (1, "CANDIDATE", "a partition leaves the group g without a leader"),
+    ],
+)
+def test_running_nodes_that_do_not_hear_each_other_are_a_partition(first_id, role, problem):
+    def status(node, role, peer):
+        keys = {"SelfId": node, "Role": role, "ReachedAt": f"{peer}-h:1", "HeardMs": f"{peer}:6000"}
+        keys |= {"DroppedEntries": "0", "Slow": f"{peer} at h:1: it has not responded for 6 s"}
+        return UP | {f"dLeger{key}": value for key, value in keys.items()}
+
+    known = facts_of(
+        {"n1": info(LEADER, FOLLOWER, first_id=first_id)},
+        statuses={LEADER: status("n0", role, "n1"), FOLLOWER: status("n1", "CANDIDATE", "n0")},
+        now_ms=60_000,
+    )
+
+    [finding] = (finding for check in CHECKS for finding in check(known))
+    assert finding.problem == problem
+    assert "n1 does not hear n0" in finding.evidence

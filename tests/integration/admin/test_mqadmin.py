@@ -166,8 +166,18 @@ async def test_name_from_a_gbk_terminal_is_refused(name_server, broker, command)
     assert "is not valid UTF-8\n  Set the terminal to UTF-8" in result.err
 
 
-async def test_missing_name_server_shows_the_next_step():
+async def test_default_name_server(monkeypatch):
+    address = f"localhost:{free_ports(1)[0]}"
+    monkeypatch.setattr("ledgermq.admin.command.DEFAULT_ADDRESS", address)
+
     result = await mqadmin("clusterList")
+
+    assert result.code == 1
+    assert address in result.err
+
+
+async def test_missing_name_server_shows_the_next_step():
+    result = await mqadmin("clusterList", "-n", ";")
 
     assert result.code == 1
     assert "no name server in -n or NAMESRV_ADDR" in result.err

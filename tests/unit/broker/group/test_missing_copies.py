@@ -51,6 +51,19 @@ def test_reports_nodes_after_10_s(
     assert copies.report == ""
 
 
+def test_the_cost_includes_a_node_that_has_just_left() -> None:
+    known = SimpleNamespace(
+        unreachable=["n1 at h:1"], voters=range(3), misplaced=[], is_misplaced=False
+    )
+    node: Any = SimpleNamespace(members=known, is_leader=True)
+    now_ms = [0]
+    copies = MissingCopies("g", node, lambda: now_ms[0])
+    copies.check()
+    now_ms[0], known.unreachable = AWAY_MS, ["n1 at h:1", "n2 at h:2"]
+    copies.check()
+    assert "to n1 at h:1, n2 at h:2: without a majority" in copies.report
+
+
 def test_names_the_way_out_for_a_node_at_another_address(caplog: pytest.LogCaptureFixture) -> None:
     """One that runs must not be started again, as for a dead one."""
     away = ["n1 at old:1"]
