@@ -57,7 +57,11 @@ def ledgermq_session_cluster() -> "Iterator[SyncCluster]":
 
 
 def _running(
-    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, *, grpc: bool = False, toxiproxy: bool = False
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    grpc: bool = False,
+    toxiproxy: bool = False,
 ) -> "Iterator[Cluster | SyncCluster]":
     from ledgermq.testing import Cluster, cluster  # noqa: PLC0415  # see above
 

@@ -37,19 +37,19 @@ from ledgermq.client.routing.nameservers import TEST_CLUSTERS
 from ledgermq.errors import InvalidArgument, WrongType
 from ledgermq.local import Cluster as Processes
 from ledgermq.local import Node, TrialError
+from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, is_own_topic
 from ledgermq.local.chaos.catalogue import redelivery
 from ledgermq.local.chaos.catalogue.redelivery import ForbiddenFaultError, NoVictimError
-from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, is_own_topic
-from ledgermq.local.cluster.temporary import temporary_cluster
+from ledgermq.local.cluster.layout import FIRST_GROUP, PROXY
 from ledgermq.local.cluster.settings import link_host_problem
 from ledgermq.local.cluster.state import look
+from ledgermq.local.cluster.temporary import temporary_cluster
 from ledgermq.local.faults import healing, network, signals, targets
 from ledgermq.local.faults.fault import AsyncFault, Fault
 from ledgermq.local.faults.proxying import verify
 from ledgermq.local.machine.waiting import wait_for
 from ledgermq.local.toxiproxy.link_map import LinkMap
 from ledgermq.local.toxiproxy.program import find_toxiproxy
-from ledgermq.local.cluster.layout import FIRST_GROUP, PROXY
 
 __all__ = ["AsyncFault", "Cluster", "Fault", "SyncCluster", "TrialError", "cluster", "drain"]
 

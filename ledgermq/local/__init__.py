@@ -21,8 +21,8 @@ Each folder has one job. `machine` handles processes and ports, and `toxiproxy` 
 """
 
 from .cluster import Cluster, Killed
-from .errors import TrialError
 from .cluster.layout import Node
 from .cluster.settings import Settings, on_free_ports
+from .errors import TrialError
 
 __all__ = ["Cluster", "Killed", "Node", "Settings", "TrialError", "on_free_ports"]

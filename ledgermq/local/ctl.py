@@ -17,8 +17,8 @@ from pathlib import Path
 from ledgermq.base.net.addresses import split_name_servers
 from ledgermq.remoting.acl.access import Access
 
-from .machine import processes
 from .errors import NotRunningError, TrialError, WrongArgumentError
+from .machine import processes
 from .machine.servers import NameServer
 
 # A closed connection can occupy the port for up to a minute; the start waits for it.

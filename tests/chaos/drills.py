@@ -9,8 +9,8 @@ from pathlib import Path
 from random import Random
 
 from ledgermq.local.chaos.catalogue.faults import KINDS
-from ledgermq.local.chaos.results.figures import outage_ms, percentile
 from ledgermq.local.chaos.catalogue.nemesis import Nemesis
+from ledgermq.local.chaos.results.figures import outage_ms, percentile
 from ledgermq.local.chaos.results.record import RunRecord
 from tests.support import until
 

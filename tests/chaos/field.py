@@ -12,9 +12,9 @@ from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node, relay
 from ledgermq.local.cluster.settings import LOCAL_HOST, on_free_ports
 from ledgermq.local.machine.ports import release_block
-from tests.support.toxiproxy import toxiproxy
 from tests.support.cluster import ROOT
 from tests.support.ports import reserve_port
+from tests.support.toxiproxy import toxiproxy
 
 WRAP = Path(__file__).parent / "wrap"
 # Read by wrap/sitecustomize.py: error of the wall clock and additional time of a sync, in ms.

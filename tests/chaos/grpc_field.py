@@ -11,10 +11,10 @@ from typing import Self
 
 from ledgermq.local.faults.network import Toxics
 from ledgermq.local.toxiproxy.api import Api, Link
-from tests.support.toxiproxy import new_link
 from tests.support.certificates import Authority
 from tests.support.cluster import CLUSTER_NAME, HOST, Cluster, Node, PythonLauncher
 from tests.support.ports import reserve_port
+from tests.support.toxiproxy import new_link
 from tests.support.users import USER_KEYS
 
 LEASE_S = 6
@@ -75,7 +75,9 @@ class GrpcField:
         keys |= _KEYS | {"namesrvAddr": self.name_servers} | dict(self.setup.keys)
         keys |= _USER_KEYS if self.setup.has_users else {}
         self.serving, _ = (self._cluster.add_proxy(f"proxy{n}", **keys) for n in range(2))
-        self.client_link = new_link(self._links, self.folder.name, self.endpoint, self.serving.address)
+        self.client_link = new_link(
+            self._links, self.folder.name, self.endpoint, self.serving.address
+        )
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -10,8 +10,8 @@ from unittest.mock import patch
 from ledgermq.admin import mqadmin
 from ledgermq.base.override import override
 from ledgermq.local.chaos.catalogue.faults import Kind, Victims
-from ledgermq.local.cluster.layout import CLIENTS, GROUP
 from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.local.cluster.layout import CLIENTS, GROUP
 from tests.support.users import ROOT, USER_KEYS
 
 from .field import Field
@@ -40,10 +40,12 @@ def users(setup: Setup | None) -> Iterator[str]:
 def grpc_clients(field: Field, setup: Setup, history: KeyedHistory) -> Iterator[GrpcLoad]:
     """Run two proxies and their clients; the proxies share the links of the classic clients."""
     names, links = field.settings.name_server, field.between([CLIENTS], [GROUP, *field.names])
+    api = field.api()
+    assert api
     for line in (*(CREATE_USER if setup.has_users else ()), CREATE_TOPIC, *CREATE_GROUPS):
         mqadmin.main([*line.split(), "-n", names], standalone_mode=False)
     with (
-        GrpcField(field.settings.folder / "grpc", setup, field.api(), names, links) as proxies,
+        GrpcField(field.settings.folder / "grpc", setup, api, names, links) as proxies,
         GrpcLoad(proxies, history) as load,
     ):
         load.start()

@@ -59,7 +59,7 @@ class ProgressNemesis(Nemesis):
     def bring(
         self, kinds: Sequence[Kind], tell: Callable[[int, str], None] = lambda _n, _what: None
     ) -> None:
-        field = self._field
+        field = self._cluster
         # After a lost store, a node may have the log, but no vote yet.
         self._without_vote = {n.name for n in field.brokers if NO_VOTE in field.status(n)}
         super().bring(kinds, tell)
@@ -69,6 +69,6 @@ class ProgressNemesis(Nemesis):
         answers = self._record.answers_ns
         enough = len(answers) + ANSWERS
         super()._hold(faults, hold_s)
-        if has_healthy_majority(len(self._field.brokers), self._without_vote, faults):
+        if has_healthy_majority(len(self._cluster.brokers), self._without_vote, faults):
             during = " and ".join(faults)
             self._wait(lambda: len(answers) >= enough, f"No sends during {during}")

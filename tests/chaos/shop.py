@@ -7,8 +7,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from ledgermq.local.toxiproxy.program import MODULE, VERSION
-from tests.support import go
 from tests.support.cluster import ROOT
 
 
@@ -46,5 +44,3 @@ def audit(shop: Path) -> dict[str, Any]:
     """The audit of that run."""
     found: dict[str, Any] = report(shop)["program"]["audit"]
     return found
-
-

@@ -10,11 +10,11 @@ import pytest
 
 from ledgermq import sync, testing
 from ledgermq.local.chaos.auditing.audit import read_audit
-from ledgermq.local.chaos.catalogue.faults_program import program_faults
-from ledgermq.local.chaos.results.record import Audit
-from ledgermq.local.chaos.catalogue.redelivery import store_twice
 from ledgermq.local.chaos.auditing.traffic import Traffic
 from ledgermq.local.chaos.auditing.watch import Watch
+from ledgermq.local.chaos.catalogue.faults_program import program_faults
+from ledgermq.local.chaos.catalogue.redelivery import store_twice
+from ledgermq.local.chaos.results.record import Audit
 from ledgermq.local.machine.waiting import wait_for
 from ledgermq.testing import SyncCluster
 

@@ -12,8 +12,8 @@ import pytest
 from ledgermq import Admin, Consumer, Producer, SimpleConsumer, sync
 from ledgermq.errors import WrongType
 from ledgermq.local.chaos.catalogue import redelivery
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.local.machine.servers import Server
+from ledgermq.local.machine.waiting import wait_for
 from ledgermq.testing import Cluster, SyncCluster, TrialError
 from tests.support import until
 

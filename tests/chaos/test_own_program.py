@@ -11,8 +11,8 @@ import pytest
 
 from ledgermq import sync, testing
 from ledgermq.local.chaos.auditing.audit import read_audit
-from ledgermq.local.chaos.plan import DRILL
 from ledgermq.local.chaos.auditing.watch import Watch
+from ledgermq.local.chaos.plan import DRILL
 from tests.support.cluster import ROOT
 
 from .shop import audit, environment, make_shop, report, run, toxiproxy

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.shop import make_shop, run
-from tests.support.toxiproxy import toxiproxy
 from tests.support.cluster import ROOT
+from tests.support.toxiproxy import toxiproxy
 from tests.unit.docs.blocks import blocks_of
 
 pytestmark = pytest.mark.chaos

@@ -1,4 +1,4 @@
-"""The real toxiproxy server, which Go builds once; also alone, for links outside a local cluster."""
+"""The real toxiproxy server, which Go builds once; also for links outside a local cluster."""
 
 import os
 from collections.abc import Iterator

@@ -12,15 +12,16 @@ from pathlib import Path
 import click
 
 from ledgermq.local.cluster.settings import link_host_problem
-from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.cluster.typed import program as typed
+from ledgermq.local.errors import TrialError, WrongArgumentError
+from ledgermq.local.toxiproxy.program import SERVER, find_toxiproxy
 
 from .catalogue import faults_network
-from .results import verdict
 from .catalogue.faults import KINDS, of_cluster
+from .plan import DRILL, SERVICE_TIME_LIMIT_S, Plan
+from .results import verdict
 from .results.figures import many
 from .results.findings import CONSUMED, ONCE, TESTED, hits, summary
-from .plan import DRILL, SERVICE_TIME_LIMIT_S, Plan
 from .results.record import (
     FOR_PROGRAMS,
     FOR_SERVICES,
@@ -32,7 +33,6 @@ from .results.record import (
 )
 from .results.shrink import MAX_RUNS, Kinds, fails_alike, shrink
 from .results.situations import coverage
-from ledgermq.local.toxiproxy.program import SERVER, find_toxiproxy
 
 # Imported because it adds its faults to the catalogue.
 CATALOGUE = (faults_network,)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ledgermq.local.errors import TrialError
+
 from .layout import NAME_SERVER, Node, nodes_of, proxy, relay, toxiproxy
 from .settings import DEPLOYMENTS, Settings
 

@@ -36,7 +36,9 @@ def shown_load(name_servers: str) -> Iterator[Load]:
             display.join()
         counts = load.check(_CHECK_S)
     if counts.lost:
-        raise TrialError(f"{counts.lost:,} of {counts.acknowledged:,} acknowledged messages are lost.")
+        raise TrialError(
+            f"{counts.lost:,} of {counts.acknowledged:,} acknowledged messages are lost."
+        )
     if counts.awaited:
         raise TrialError(f"{counts.awaited:,} messages could not be read: {_problem(load)}")
     tell(f"Nothing is lost: all {counts.acknowledged:,} acknowledged messages are there.")
@@ -65,7 +67,9 @@ def _show(load: Load, over: threading.Event) -> None:
     before, before_s = load.counts.acknowledged, time.monotonic()
     while not over.wait(_SHOW_S if is_live else 1.0):
         now, now_s = load.counts.acknowledged, time.monotonic()
-        tell(f"{int((now - before) / (now_s - before_s)):9,} sends/s", end="\r" if is_live else "\n")
+        tell(
+            f"{int((now - before) / (now_s - before_s)):9,} sends/s", end="\r" if is_live else "\n"
+        )
         before, before_s = now, now_s
 
 

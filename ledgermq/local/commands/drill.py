@@ -9,7 +9,6 @@ from ledgermq.base.override import override
 from ledgermq.dashboard.drill import SLOW_MS, Drill, DrillNode, DrillState, LoadState
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
-from ledgermq.local.cluster.settings import Settings
 from ledgermq.local.cluster.state import look
 from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.faults import healing, network, signals

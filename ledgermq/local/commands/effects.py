@@ -118,7 +118,9 @@ class _Watch:
         time.sleep(max(0.0, pace.begun_s + _LEAST_S - time.monotonic()))
         if not load.await_send(NEW_LEADER_S):
             cause = f": {load.problem.rstrip('.')}" if load.problem else ""
-            return f"No send has been acknowledged for {pace.pause_s(time.monotonic()):.1f} s{cause}."
+            return (
+                f"No send has been acknowledged for {pace.pause_s(time.monotonic()):.1f} s{cause}."
+            )
         text = f"No send was acknowledged for {pace.longest_s:.1f} s."
         if tells_latency and (ms := pace.median_ms) is not None:
             usual = f"; before, it took {self._usual_ms:,.0f} ms" if self._usual_ms else ""
@@ -128,7 +130,9 @@ class _Watch:
             text = "Sends went on without a pause."
         counts = load.check(_CHECK_S)
         if counts.lost:
-            return f"{text} {counts.lost:,} of {counts.acknowledged:,} acknowledged probes are LOST."
+            return (
+                f"{text} {counts.lost:,} of {counts.acknowledged:,} acknowledged probes are LOST."
+            )
         if counts.awaited:
             return f"{text} The probes could not be read back."
         return f"{text} All {counts.acknowledged:,} acknowledged probes are there."

@@ -9,7 +9,6 @@ import click
 from ledgermq.local.cluster import FIRST_GROUP, Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.cluster.obstacles import listed
-from ledgermq.local.cluster.state import look
 from ledgermq.local.cluster.typed import next_command
 from ledgermq.local.errors import NotRunningError, TrialError, WrongArgumentError
 from ledgermq.local.faults import network, signals, targets
@@ -157,7 +156,9 @@ def partition(names: tuple[str, ...], group: str) -> None:
 def latency(words: tuple[str, ...], group: str) -> None:
     """Delay the links of a broker, or those between two, in each direction; such as 400ms."""
     if len(words) not in {2, 3}:
-        raise WrongArgumentError("Name one or two brokers and a delay, such as: latency n0 n1 400ms")
+        raise WrongArgumentError(
+            "Name one or two brokers and a delay, such as: latency n0 n1 400ms"
+        )
     ms = _delay_ms(words[-1])
     cluster, nodes = _linked(words[:-1], group, is_pair=len(words) == 3)
     pairs = network.pair_of(*nodes) if len(nodes) == 2 else network.around(cluster, nodes)
@@ -185,7 +186,9 @@ def _delay_ms(text: str) -> int:
     )
 
 
-def _linked(names: Sequence[str], group: str, *, is_pair: bool = False) -> tuple[Cluster, list[Node]]:
+def _linked(
+    names: Sequence[str], group: str, *, is_pair: bool = False
+) -> tuple[Cluster, list[Node]]:
     """Return the cluster with proxies, and the named brokers; a wrong name restarts nothing."""
     cluster = cluster_with(group)
     named = [targets.named(cluster, name, group) for name in names if name not in targets.ROLES]

@@ -74,7 +74,7 @@ def load() -> None:
     if counts.awaited and works:
         cause = running.problem or "their queues have them"
         raise TrialError(
-            f"{counts.awaited:,} acknowledged messages have not arrived in {_CHECK_S:.0f} s: {cause}"
+            f"After {_CHECK_S:.0f} s the consumer lacks {counts.awaited:,} messages: {cause}"
         )
     if counts.awaited:
         click.echo(f"Not checked: {counts.awaited:,}, because a broker group does not work now.")

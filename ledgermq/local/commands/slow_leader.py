@@ -44,8 +44,8 @@ def run(cluster: Cluster, group: str, tell: Callable[[str], None]) -> None:
     if not any(map(cluster.works, cluster.name_servers)):
         is_paused = any(map(cluster.pid, cluster.name_servers))
         raise TrialError(
-            f"{node.name} leads {group}, but the name server is {'paused' if is_paused else 'down'},"
-            " so the drill cannot send. First:"
+            f"{node.name} leads {group}, but the name server is"
+            f" {'paused' if is_paused else 'down'}, so the drill cannot send. First:"
             f" {next_command(settings, 'heal') if is_paused else start_command(settings)}"
         )
     sends: list[tuple[bool, float]] = []

@@ -12,7 +12,7 @@ from ledgermq.base.net.addresses import without_brackets
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node, brokers_of, links_of, proxy
 from ledgermq.local.cluster.logged_members import check_no_addresses, logged_ports
-from ledgermq.local.cluster.obstacles import listed, repairs
+from ledgermq.local.cluster.obstacles import listed
 from ledgermq.local.cluster.settings import DEPLOYMENTS, Settings, ignored_host, on_free_ports
 from ledgermq.local.cluster.state import look
 from ledgermq.local.cluster.typed import next_command, program, usage
@@ -90,7 +90,9 @@ def _new(settings: Settings, is_proxied: bool) -> Cluster:
         click.echo(f"{taken}\nPROXY_PORT sets another port.", err=True)
         settings = replace(settings, proxy_port=0)
     if _log_names_proxies(settings):
-        click.echo("The log holds the addresses of proxies as its members', so toxiproxy starts too.")
+        click.echo(
+            "The log holds the addresses of proxies as its members', so toxiproxy starts too."
+        )
     elif is_proxied:
         for node in brokers_of(settings):
             check_no_addresses(settings, node)

@@ -70,7 +70,9 @@ def print_status(cluster: Cluster, *, as_json: bool = False, clears: bool = Fals
 
 def rows_of(cluster: Cluster, state: State) -> list[Row]:
     """Return a row for each node, also for a dead one."""
-    is_asked = [each.works and each.node.group and not _is_member(each) for each in state.nodes.values()]
+    is_asked = [
+        each.works and each.node.group and not _is_member(each) for each in state.nodes.values()
+    ]
     ids = cluster.broker_ids() if any(is_asked) else {}
     rows = []
     for each in state.nodes.values():
@@ -119,9 +121,8 @@ def _faults(state: State, each: NodeState) -> list[str]:
         found.append("no links without toxiproxy")
     if others := cuts_of(state, each.name):
         found.append(f"cut off from {', '.join(others)}")
-    for other in state.nodes:
-        if ms := state.delays_ms.get(frozenset((each.name, other))):
-            found.append(f"{ms} ms to {other}")
+    delays_ms = {name: state.delays_ms.get(frozenset((each.name, name))) for name in state.nodes}
+    found += [f"{ms} ms to {name}" for name, ms in delays_ms.items() if ms]
     return [*found, *state.users_toxics.get(each.name, ())]
 
 

@@ -36,7 +36,9 @@ def settle(
     Returns:
         The last state, and a function that tells whether a member has caught up.
     """
-    end_s, wanted = time.monotonic() + timeout_s, {}
+    end_s = time.monotonic() + timeout_s
+    # By term, the entry that its leader had committed when it was first seen.
+    wanted: dict[int, int] = {}
 
     def has_caught_up(state: State, each: NodeState) -> bool:
         leader = state.leader(group)

@@ -34,7 +34,7 @@ class Shape:
     """What a load does.
 
     Attributes:
-        topic: its own topic, which in lower case is also the name of its producer group and consumer group.
+        topic: its own topic. Its producer group and consumer group have this name in lower case.
         queues: those of a new topic, on each broker group.
         senders: each sends one message after the other, with `pause_s` between them.
         consumes: a consumer receives the messages; otherwise `Load.check` reads them.
@@ -141,7 +141,9 @@ class Load:
                 return
             await asyncio.sleep(_RETRY_S)
         async with AsyncExitStack() as clients:
-            producer = await clients.enter_async_context(Producer(topic.lower(), self._name_servers))
+            producer = await clients.enter_async_context(
+                Producer(topic.lower(), self._name_servers)
+            )
             reader = await clients.enter_async_context(Reader(self._name_servers))
             if self._shape.consumes:
                 consuming = asyncio.create_task(self._consume(reader))

@@ -16,9 +16,8 @@ from pathlib import Path
 
 from ledgermq.base.net.addresses import without_brackets
 from ledgermq.base.net.listening import EVERY_ADDRESS, port_trouble, wait_for_closing_ports
-from ledgermq.process.port_users import users_of
-
 from ledgermq.local.errors import PortTakenError, TrialError
+from ledgermq.process.port_users import users_of
 
 log = logging.getLogger(__name__)
 

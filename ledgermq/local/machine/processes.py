@@ -17,7 +17,6 @@ from types import FrameType
 from typing import NoReturn
 
 from ledgermq.base.tools import output_of
-
 from ledgermq.local.errors import TrialError
 
 log = logging.getLogger(__name__)

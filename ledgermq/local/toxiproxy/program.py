@@ -16,7 +16,6 @@ from ledgermq.local.errors import TrialError
 
 from .api import HOST, Api
 
-
 SERVER = "toxiproxy-server"
 MODULE, VERSION = "github.com/Shopify/toxiproxy/v2/cmd/server", "v2.12.0"
 # Otherwise the server logs each attempt to reach a dead node, many times a second.

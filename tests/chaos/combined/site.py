@@ -15,9 +15,9 @@ from ledgermq.remoting.command import RemotingCommand, request
 from tests.chaos.grpc_field import GrpcField, Setup
 from tests.chaos.grpc_load import CREATE_TOPIC, CREATE_USER, GrpcLoad
 from tests.chaos.history import KeyedHistory
-from tests.support.toxiproxy import new_link, running_toxiproxy
 from tests.support.cluster import ROOT as CHECKOUT
 from tests.support.cluster import Cluster, Node, PythonLauncher, ask
+from tests.support.toxiproxy import new_link, running_toxiproxy
 from tests.support.users import ROOT, USER_KEYS
 
 # Nothing in a correct run takes half as long, even on a busy machine.

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.local.machine import processes
 from ledgermq.local import shutdown
 from ledgermq.local.errors import TrialError
+from ledgermq.local.machine import processes
 from tests.unit.shell import sh
 
 PYTHON = "/usr/bin/python3.11"

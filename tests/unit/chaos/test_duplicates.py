@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ledgermq.local.chaos.results import findings
 from ledgermq.local.chaos.auditing.duplicates import Duplicates
+from ledgermq.local.chaos.results import findings
 from ledgermq.local.chaos.results.figures import S
 from ledgermq.local.chaos.results.record import Fault, RunRecord, TopicAudit
 

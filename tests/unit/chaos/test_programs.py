@@ -13,17 +13,16 @@ from xml.etree import ElementTree
 import pytest
 
 from ledgermq import MessageQueue, QueueLag
-from ledgermq.local.chaos.results import findings
-from ledgermq.local.chaos.running import program
-from ledgermq.local.chaos.catalogue import redelivery
 from ledgermq.local.chaos.auditing import watch
+from ledgermq.local.chaos.catalogue import redelivery
 from ledgermq.local.chaos.catalogue.aim import Aim
-from ledgermq.local.chaos.command import chaos
 from ledgermq.local.chaos.catalogue.faults import KINDS, Kind
 from ledgermq.local.chaos.catalogue.faults_service import service_faults
-from ledgermq.local.chaos.results.figures import MS, S, outage_ms
 from ledgermq.local.chaos.catalogue.nemesis import Nemesis
+from ledgermq.local.chaos.command import chaos
 from ledgermq.local.chaos.plan import Plan
+from ledgermq.local.chaos.results import findings
+from ledgermq.local.chaos.results.figures import MS, S, outage_ms
 from ledgermq.local.chaos.results.record import (
     FOR_SERVICES,
     Audit,
@@ -36,6 +35,7 @@ from ledgermq.local.chaos.results.record import (
 )
 from ledgermq.local.chaos.results.report import as_html
 from ledgermq.local.chaos.results.timeline import timeline_svg
+from ledgermq.local.chaos.running import program
 from ledgermq.local.errors import WrongArgumentError
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.local.chaos.results import findings, verdict
-from ledgermq.local.chaos.running import program
 from ledgermq.local.chaos.command import chaos
+from ledgermq.local.chaos.results import findings, verdict
 from ledgermq.local.chaos.results.figures import S
 from ledgermq.local.chaos.results.record import (
     BACKLOG,
@@ -30,6 +29,7 @@ from ledgermq.local.chaos.results.record import (
 from ledgermq.local.chaos.results.report import as_html, as_json
 from ledgermq.local.chaos.results.situations import BUGS, coverage
 from ledgermq.local.chaos.results.suspects import likely_bugs
+from ledgermq.local.chaos.running import program
 from tests.support.cluster import ROOT
 
 BOOKS = reading("books", "Orders")

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.local.errors import TrialError
 from ledgermq.local.toxiproxy import program as toxiproxy_program
 from ledgermq.local.toxiproxy.program import find_toxiproxy
-from ledgermq.local.errors import TrialError
 
 GO = 'echo "$2" >"$GOBIN/server"'
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from ledgermq.local.machine import ports
 from ledgermq.local.errors import PortTakenError, TrialError
+from ledgermq.local.machine import ports
 from ledgermq.process.port_users import users_of
 from tests.support.ports import reserve_port
 

@@ -5,8 +5,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.local import cli
-from ledgermq.local.cluster import cluster
-from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster import Cluster, cluster
 from ledgermq.local.machine.servers import Server
 
 

@@ -6,7 +6,6 @@ from itertools import groupby
 from typing import NamedTuple
 
 from ledgermq import MessageExt
-
 from ledgermq.local.chaos.results.figures import MS
 from ledgermq.local.chaos.results.record import Span, TopicAudit
 

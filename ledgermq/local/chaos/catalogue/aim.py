@@ -13,20 +13,26 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
 from ledgermq import MessageQueue
-from ledgermq.local.cluster import FIRST_GROUP
+from ledgermq.local.chaos.auditing.traces import FIRST_CHECK_MS, real_topic
+from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, ask, queue_end
+from ledgermq.local.chaos.auditing.watch import Watch
+from ledgermq.local.chaos.results.record import (
+    DUPLICATES,
+    IN_HAND,
+    KILL_WORKER,
+    LOSE_RESPONSES,
+    REPEATED,
+    Span,
+)
+from ledgermq.local.chaos.running.children import Child
+from ledgermq.local.chaos.running.workers import Worker
+from ledgermq.local.cluster import FIRST_GROUP, Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.machine.servers import Server
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.names import HALF_TOPIC
 
 from .acks import Ack, Acks
-from ledgermq.local.chaos.running.children import Child
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.chaos.results.record import DUPLICATES, IN_HAND, KILL_WORKER, LOSE_RESPONSES, REPEATED, Span
-from ledgermq.local.chaos.auditing.traces import FIRST_CHECK_MS, real_topic
-from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, ask, queue_end
-from ledgermq.local.chaos.auditing.watch import Watch
-from ledgermq.local.chaos.running.workers import Worker
 
 # Seconds that a worker runs at a time. In a much longer step, it may have finished the work too.
 _STEP_S, _LONGEST_STEP_S = 0.003, 0.05

@@ -17,14 +17,13 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
-
-from ledgermq.local.machine import processes
-from ledgermq.local.errors import TrialError
-from ledgermq.local.cluster.layout import Node
-from ledgermq.local.faults.signals import pause, slowed
+from typing import Any
 
 from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.layout import Node
+from ledgermq.local.errors import TrialError
+from ledgermq.local.faults.signals import pause, slowed
+from ledgermq.local.machine import processes
 from ledgermq.local.toxiproxy.api import Link
 
 _FIND_LEADER_S = 3.0
@@ -127,7 +126,9 @@ def kill_follower(cluster: Cluster, rng: Random) -> Iterator[Victims]:
 @fault("kill some at random")
 def kill_some(cluster: Cluster, rng: Random) -> Iterator[Victims]:
     """SIGKILL for one or more."""
-    yield from _killed(cluster, rng.sample(cluster.brokers, rng.randint(1, len(cluster.brokers) - 1)))
+    yield from _killed(
+        cluster, rng.sample(cluster.brokers, rng.randint(1, len(cluster.brokers) - 1))
+    )
 
 
 @fault("kill all", most_s=1)

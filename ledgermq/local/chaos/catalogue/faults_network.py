@@ -5,17 +5,14 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
 
-from ledgermq.local.cluster.layout import PROXY
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.layout import GROUP, PROXY
+from ledgermq.local.faults.network import Toxics, delayed, silent
+from ledgermq.local.toxiproxy.api import BOTH_WAYS, Link
 
 from . import faults
 from .faults import SLOW_S, Victims, follower, leader, names_of
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.layout import GROUP
-from ledgermq.local.toxiproxy.api import BOTH_WAYS
-from ledgermq.local.faults.network import Toxics, delayed, silent
-from ledgermq.local.toxiproxy.api import Link
 
 fault = partial(faults.fault, on_links=True)
 _LEADER_POLL_S = 0.2

@@ -13,15 +13,9 @@ from random import Random
 
 from ledgermq import MessageExt, MessageQueue, QueueLag
 from ledgermq.base.clock import wall_ms
-from ledgermq.local.cluster import FIRST_GROUP
-from ledgermq.local.cluster.layout import Node
-from ledgermq.local.cluster.settings import LOCAL_HOST
-from ledgermq.remoting.bodies.consumer import ConsumerConnection
-
-from . import redelivery
 from ledgermq.local.chaos.auditing.backlog import filter_of
-from .faults import Kind, Victims
-from ledgermq.local.cluster import Cluster
+from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, is_own_topic
+from ledgermq.local.chaos.auditing.watch import Progress, Watch, may_be_ordered
 from ledgermq.local.chaos.results.record import (
     DELIVER_AGAIN,
     KILL_PROXY,
@@ -32,9 +26,14 @@ from ledgermq.local.chaos.results.record import (
     Place,
     reading,
 )
-from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, is_own_topic
+from ledgermq.local.cluster import FIRST_GROUP, Cluster
+from ledgermq.local.cluster.layout import Node
+from ledgermq.local.cluster.settings import LOCAL_HOST
+from ledgermq.remoting.bodies.consumer import ConsumerConnection
+
+from . import redelivery
+from .faults import Kind, Victims
 from .waiting import Waiting
-from ledgermq.local.chaos.auditing.watch import Progress, Watch, may_be_ordered
 
 _MOST_BACK_S = 3.0
 _MOST_COPIES = 5
@@ -67,7 +66,9 @@ def _groups(watch: Watch, rng: Random) -> list[Progress]:
     return rng.sample(groups, len(groups))
 
 
-def _deliver_again(traffic: Traffic, watch: Watch, _cluster: Cluster, rng: Random) -> Iterator[Victims]:
+def _deliver_again(
+    traffic: Traffic, watch: Watch, _cluster: Cluster, rng: Random
+) -> Iterator[Victims]:
     """Move each connected consumer group back by up to 3 s, in one of its topics.
 
     A Python group also moves back in all its other topics that have had no repeat yet. Other
@@ -145,7 +146,9 @@ def _has_moved_back(
     )
 
 
-def _store_twice(traffic: Traffic, watch: Watch, _cluster: Cluster, rng: Random) -> Iterator[Victims]:
+def _store_twice(
+    traffic: Traffic, watch: Watch, _cluster: Cluster, rng: Random
+) -> Iterator[Victims]:
     """Store the newest messages of each topic again that a consumer group subscribes."""
     count = rng.randint(1, _MOST_COPIES)
     victims = set()
@@ -187,7 +190,9 @@ def _rebalance(traffic: Traffic, watch: Watch, _cluster: Cluster, rng: Random) -
             waiting.note()
 
 
-def _kill_proxy(_traffic: Traffic, _watch: Watch, cluster: Cluster, _rng: Random) -> Iterator[Victims]:
+def _kill_proxy(
+    _traffic: Traffic, _watch: Watch, cluster: Cluster, _rng: Random
+) -> Iterator[Victims]:
     """SIGKILL for mqproxy, if it has clients."""
     node = cluster.mqproxy
     if node is None or not _has_clients(node):

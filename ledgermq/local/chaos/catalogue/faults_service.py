@@ -7,13 +7,6 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from random import Random
 
-from ledgermq.local.machine.waiting import wait_for
-from ledgermq.local.cluster.layout import Node
-
-from .aim import Aim
-from .faults import KINDS, Kind, Victims, leader
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.layout import CLIENTS, GROUP
 from ledgermq.local.chaos.results.record import (
     FAILING_SENDS,
     IN_HAND,
@@ -24,7 +17,13 @@ from ledgermq.local.chaos.results.record import (
     STOP_WORKER,
     Occurrence,
 )
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.layout import CLIENTS, GROUP, Node
 from ledgermq.local.faults.network import Toxics
+from ledgermq.local.machine.waiting import wait_for
+
+from .aim import Aim
+from .faults import KINDS, Kind, Victims, leader
 from .waiting import Waiting
 
 # Seconds. By default a client gives up a send after 3 s, or after three attempts of 3 s.
@@ -93,7 +92,9 @@ def _lose_responses(aim: Aim, cluster: Cluster, rng: Random) -> Iterator[Victims
     followers = [node for node in cluster.brokers if node is not first]
     try:
         has_half = aim.catch_half(cluster, first, followers)
-        with (_drop_responses if cluster.links else _commit_late)(cluster, first, followers) as victims:
+        with (_drop_responses if cluster.links else _commit_late)(
+            cluster, first, followers
+        ) as victims:
             yield victims
             aim.halt.wait(_GIVE_UP_S if has_half else 0)
     finally:

@@ -7,14 +7,21 @@ from contextlib import ExitStack
 from dataclasses import replace
 from random import Random
 
-from ledgermq.local.machine.waiting import wait_for
-from ledgermq.local.errors import TrialError
+from ledgermq.local.chaos.results.figures import RECOVERY_NS, S, outage_ms
+from ledgermq.local.chaos.results.record import (
+    DUPLICATES,
+    FAILING_SENDS,
+    MAIN_FAULTS,
+    CatchUp,
+    Fault,
+    RunRecord,
+)
+from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
+from ledgermq.local.errors import TrialError
+from ledgermq.local.machine.waiting import wait_for
 
 from .faults import KINDS, Kind, Victims
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.chaos.results.figures import RECOVERY_NS, S, outage_ms
-from ledgermq.local.chaos.results.record import DUPLICATES, FAILING_SENDS, MAIN_FAULTS, CatchUp, Fault, RunRecord
 
 TOGETHER = 0.3
 # Number of answers after which the group counts as recovered.

@@ -11,6 +11,8 @@ from datetime import datetime, timedelta
 from ledgermq import MessageExt, QueueLag
 from ledgermq.client.arguments import Seconds, to_seconds
 from ledgermq.client.outgoing import check_group
+from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered
+from ledgermq.local.chaos.results.record import Place
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine.servers import Server
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
@@ -22,9 +24,6 @@ from ledgermq.remoting.headers.send import SendMessageRequestV2, SendMessageResp
 from ledgermq.remoting.message import PropertyName, encode_properties
 from ledgermq.remoting.message.properties import order_key
 from ledgermq.remoting.names import DEFAULT_TOPIC, TOOLS_GROUP
-
-from ledgermq.local.chaos.results.record import Place
-from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered
 
 # It sorts before the ids of real clients, so this member gets a queue even if there is only one.
 _MEMBER_ID = "!ledgermq-chaos"

@@ -12,11 +12,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Self
 
+from ledgermq.local.chaos.results.record import CommandRecord, Printed
+from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
 from ledgermq.local.machine.waiting import wait_for
-from ledgermq.local.errors import TrialError
-
-from ledgermq.local.chaos.results.record import CommandRecord, Printed
 
 # Time between SIGTERM and SIGKILL, as in `docker stop`.
 GRACE_S = 10.0

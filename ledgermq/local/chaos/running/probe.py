@@ -3,26 +3,22 @@
 These are the only calls whose outcomes chaos knows, so they also test the log.
 """
 
-import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from itertools import count, islice
+from itertools import islice
 
 from ledgermq import SendResult
+from ledgermq.local.chaos.auditing.calls import Call, CallLog, key_order_in_log, own_record
+from ledgermq.local.chaos.auditing.traffic import PROBE_TOPIC, Traffic, Unanswered
 from ledgermq.local.chaos.results.figures import S
-from .terms import noting_terms
-from ledgermq.local.load import Load, Shape
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.local.cluster import Cluster
 from ledgermq.local.errors import TrialError
+from ledgermq.local.load import Load, Shape
 from ledgermq.remoting.message.ids import parse_offset_msg_id
 
-from ledgermq.local.chaos.auditing.calls import Call, CallLog, key_order_in_log, own_record
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.layout import CLIENTS
-from ledgermq.local.chaos.results.record import RunRecord
-from ledgermq.local.chaos.auditing.traffic import PROBE_TOPIC, Traffic, Unanswered
+from .terms import noting_terms
 
 _KEY = "probe"
 # At least 16 minutes of a run.

@@ -3,7 +3,6 @@
 import logging
 import os
 import shlex
-import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -11,23 +10,17 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
-from ledgermq.local.machine.waiting import wait_for
-from ledgermq.local.errors import TrialError
-from ledgermq.local.cluster.temporary import temporary_cluster
-
-from ledgermq.local.chaos.results import findings
-from ledgermq.local.chaos.catalogue.aim import Aim
 from ledgermq.local.chaos.auditing.audit import read_audit
 from ledgermq.local.chaos.auditing.calls import Call
-from .children import Child
+from ledgermq.local.chaos.auditing.traffic import Traffic
+from ledgermq.local.chaos.auditing.watch import Watch, watching
+from ledgermq.local.chaos.catalogue.aim import Aim
 from ledgermq.local.chaos.catalogue.faults import KINDS, of_cluster
 from ledgermq.local.chaos.catalogue.faults_program import program_faults
 from ledgermq.local.chaos.catalogue.faults_service import service_faults
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.layout import CLIENTS
 from ledgermq.local.chaos.catalogue.nemesis import RECOVERY_S, Nemesis
 from ledgermq.local.chaos.plan import FAULTS_ENDED, Plan
-from .probe import check_log, probing
+from ledgermq.local.chaos.results import findings
 from ledgermq.local.chaos.results.record import (
     DUPLICATES,
     FOR_SERVICES,
@@ -38,9 +31,14 @@ from ledgermq.local.chaos.results.record import (
     ProgramRecord,
     RunRecord,
 )
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.temporary import temporary_cluster
+from ledgermq.local.errors import TrialError
+from ledgermq.local.machine.waiting import wait_for
+
+from .children import Child
+from .probe import check_log, probing
 from .service import Service
-from ledgermq.local.chaos.auditing.traffic import Traffic
-from ledgermq.local.chaos.auditing.watch import Watch, watching
 from .workers import Worker
 
 _CALM_S = 1.0

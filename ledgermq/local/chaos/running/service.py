@@ -6,11 +6,12 @@ from contextlib import suppress
 from typing import TypeVar
 
 from ledgermq.local.chaos.auditing.audit import read_backlog
-from .children import Child
-from ledgermq.local.chaos.results.figures import many
-from ledgermq.local.chaos.results.record import Audit, CommandRecord, Exit, RunRecord
 from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered
 from ledgermq.local.chaos.auditing.watch import Watch
+from ledgermq.local.chaos.results.figures import many
+from ledgermq.local.chaos.results.record import Audit, CommandRecord, Exit, RunRecord
+
+from .children import Child
 from .workers import Worker
 
 _Found = TypeVar("_Found")

@@ -6,9 +6,10 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from .children import GRACE_S, Child
 from ledgermq.local.chaos.results.figures import S
 from ledgermq.local.chaos.results.record import CommandRecord, Exit
+
+from .children import GRACE_S, Child
 
 # A worker that ends by itself is restarted after 1, 2, 4 and 8 s; a further exit fails the run.
 MAX_RESTARTS = 4
