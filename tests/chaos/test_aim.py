@@ -5,7 +5,9 @@ from typing import Any
 
 import pytest
 
-from .shop import make_shop, report, run, toxiproxy
+from tests.support.toxiproxy import toxiproxy
+
+from .shop import make_shop, report, run
 
 pytestmark = pytest.mark.chaos
 

@@ -8,8 +8,9 @@ import pytest
 
 from ledgermq.local.chaos.results.situations import BUGS
 from tests.support.cluster import ROOT
+from tests.support.toxiproxy import toxiproxy
 
-from .shop import make_shop, report, run, toxiproxy
+from .shop import make_shop, report, run
 
 pytestmark = pytest.mark.chaos
 

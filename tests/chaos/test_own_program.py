@@ -14,8 +14,9 @@ from ledgermq.local.chaos.auditing.audit import read_audit
 from ledgermq.local.chaos.auditing.watch import Watch
 from ledgermq.local.chaos.plan import DRILL
 from tests.support.cluster import ROOT
+from tests.support.toxiproxy import toxiproxy
 
-from .shop import audit, environment, make_shop, report, run, toxiproxy
+from .shop import audit, environment, make_shop, report, run
 
 pytestmark = pytest.mark.chaos
 

@@ -12,8 +12,9 @@ from tests.interop.conftest import unavailable
 from tests.interop.grpc_clients import PYTHON
 from tests.interop.old_clients import ClientMissingError, python_package
 from tests.support.cluster import ROOT
+from tests.support.toxiproxy import toxiproxy
 
-from .shop import audit, make_shop, report, run, toxiproxy
+from .shop import audit, make_shop, report, run
 
 pytestmark = pytest.mark.chaos
 

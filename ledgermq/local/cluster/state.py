@@ -95,11 +95,10 @@ class State:
 
 def look(cluster: ClusterView, asked: Iterable[Node] | None = None) -> State:
     """Return the present state, with the status of the brokers in `asked`; by default of all."""
-    wanted = cluster.brokers if asked is None else list(asked)
+    tables = {node: cluster.status(node) for node in (cluster.brokers if asked is None else asked)}
     nodes = {}
     for node in cluster.nodes:
-        pid = cluster.pid(node)
-        table = cluster.status(node) if node in wanted else {}
+        pid, table = cluster.pid(node), tables.get(node)
         is_paused = pid is not None and processes.is_paused(pid)
         nodes[node.name] = NodeState(node, pid, is_paused, BrokerStatus(table) if table else None)
     with suppress(ApiError):  # It is starting or ending.

@@ -32,7 +32,7 @@ def watched(
     *,
     tells_latency: bool = False,
     tells_election: bool = False,
-) -> None:
+) -> bool:
     """Cause a fault, also if no probe can be sent, and print its effect.
 
     Args:
@@ -41,6 +41,9 @@ def watched(
         cause: it causes the fault, and returns a sentence about it.
         tells_latency: print the time of a send before and after it.
         tells_election: print the time until the next leader.
+
+    Returns:
+        Whether each group has a leader. Otherwise the commands that repair it were printed.
     """
     quiet_clients()
     groups = [g for g in cluster.groups if any(node.group in {g, ""} for node in nodes)]
@@ -54,8 +57,8 @@ def watched(
         for watch in watches:
             watch.begin()
         click.echo(cause())
-        for watch in watches:
-            watch.tell(tells_latency=tells_latency, tells_election=tells_election)
+        led = [w.tell(tells_latency=tells_latency, tells_election=tells_election) for w in watches]
+    return all(led)
 
 
 def leads(leader: NodeState, before: NodeState | None = None, subject: str = "") -> str:
@@ -95,23 +98,24 @@ class _Watch:
         """Begin the measurement of the fault."""
         self._pace = self._load.measure() if self._load else Pace(time.monotonic())
 
-    def tell(self, *, tells_latency: bool, tells_election: bool) -> None:
-        """Wait for a leader and an acknowledgement, and print what has happened."""
+    def tell(self, *, tells_latency: bool, tells_election: bool) -> bool:
+        """Wait for an acknowledgement, print what has happened, and return whether a node leads."""
         cluster, group, subject = self._cluster, self._group, ""
         state, _ = settle(cluster, group, timeout_s=NEW_LEADER_S)
         if (leader := state.leader(group)) and tells_election:
             elapsed_ms = (time.monotonic() - self._pace.begun_s) * 1000
             click.echo(f"{leader.name} leads {group} after {elapsed_ms:.0f} ms.")
             subject = "It"
-        sends = self._sends(tells_latency=tells_latency) if leader else ""
+        sends = self._sends(leader, tells_latency=tells_latency) if leader else ""
         state, _ = settle(cluster, group, timeout_s=_CHECK_S if leader else 0)
         if now := state.leader(group):
             subject = subject if leader and now.name == leader.name else ""
             click.echo(f"{leads(now, self._leader, subject)} {sends}".rstrip())
         else:
             click.echo(no_leader(cluster.settings, state, group))
+        return now is not None
 
-    def _sends(self, *, tells_latency: bool) -> str:
+    def _sends(self, leader: NodeState, *, tells_latency: bool) -> str:
         load, pace = self._load, self._pace
         if load is None:
             return self._problem and f"No probe could be sent: {self._problem.rstrip('.')}."
@@ -121,12 +125,14 @@ class _Watch:
             return (
                 f"No send has been acknowledged for {pace.pause_s(time.monotonic()):.1f} s{cause}."
             )
-        text = f"No send was acknowledged for {pace.longest_s:.1f} s."
+        text = (
+            f"No send was acknowledged for {pace.longest_s:.{1 if pace.longest_s >= 1 else 2}f} s."
+        )
         if tells_latency and (ms := pace.median_ms) is not None:
             usual = f"; before, it took {self._usual_ms:,.0f} ms" if self._usual_ms else ""
             is_explained = pace.longest_s < ms / 1000 + 2 * _PAUSE_S
             text = f"{'' if is_explained else text} A send takes {ms:,.0f} ms{usual}.".lstrip()
-        elif pace.longest_s < _PAUSE_S:
+        elif pace.longest_s < _PAUSE_S and self._leader and self._leader.name == leader.name:
             text = "Sends went on without a pause."
         counts = load.check(_CHECK_S)
         if counts.lost:

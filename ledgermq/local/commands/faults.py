@@ -118,8 +118,8 @@ def pause(name: str, group: str) -> None:
         signals.pause(cluster, [node])
         return f"Paused {_described(node, name)}."
 
-    watched(cluster, [node], cause)
-    click.echo(resume)
+    if watched(cluster, [node], cause):
+        click.echo(resume)
 
 
 def require_running(cluster: Cluster, node: Node) -> None:
@@ -143,11 +143,10 @@ def partition(names: tuple[str, ...], group: str) -> None:
         network.cut(cluster, new)
         return f"Cut {victims} off from {others}."
 
-    if new:
-        watched(cluster, nodes, cause)
-    else:
+    if not new:
         click.echo(f"The links from {victims} to {others} are cut already.")
-    _tell_heal(cluster)
+    if not new or watched(cluster, nodes, cause):
+        _tell_heal(cluster)
 
 
 @click.command()
@@ -170,8 +169,7 @@ def latency(words: tuple[str, ...], group: str) -> None:
             return f"Ended the delay from {victim} to {others}."
         return f"Delayed the links from {victim} to {others} by {ms:,} ms in each direction."
 
-    watched(cluster, nodes, cause, tells_latency=True)
-    if ms:
+    if watched(cluster, nodes, cause, tells_latency=True) and ms:
         _tell_heal(cluster)
 
 

@@ -48,11 +48,11 @@ def heal() -> None:
     before = look(cluster, ())
     healing.heal(cluster)
     isolated = [name for name in cluster.names if cuts_of(before, name)]
-    delays = (" and ".join(sorted(pair)) for pair in before.delays_ms)
+    delays = ["-".join(sorted(pair)) for pair in before.delays_ms]
     ended = [
         *([f"Resumed {listed(paused)}."] if paused else []),
         *([f"Ended the partition of {listed(isolated)}."] if isolated else []),
-        *(f"Ended the delay between {pair}." for pair in delays),
+        *([f"Ended the delay of {listed(delays)}."] if delays else []),
     ]
     click.echo(" ".join(ended) or "No partition, delay or pause is in effect.")
     for text in (text for texts in before.users_toxics.values() for text in texts):

@@ -54,7 +54,11 @@ def status(*, watch: bool, as_json: bool) -> None:
 
 def print_status(cluster: Cluster, *, as_json: bool = False, clears: bool = False) -> bool:
     """Print the table, and why a group has no majority; return whether all processes run."""
-    state = look(cluster)
+    # Leaders are asked last, or under load their followers would seem to be ahead of them.
+    first = look(cluster)
+    leaders = [leader.node for group in cluster.groups if (leader := first.leader(group))]
+    responding = [each.node for each in first.nodes.values() if each.status]
+    state = look(cluster, sorted(responding, key=leaders.__contains__))
     rows = rows_of(cluster, state)
     if clears:
         click.clear()

@@ -145,6 +145,8 @@ class Load:
                 Producer(topic.lower(), self._name_servers)
             )
             reader = await clients.enter_async_context(Reader(self._name_servers))
+            with suppress(LedgerMQError):  # It keeps this route, also if the name server dies.
+                await reader.queues(topic)
             if self._shape.consumes:
                 consuming = asyncio.create_task(self._consume(reader))
                 clients.push_async_callback(cancel_all, consuming)
