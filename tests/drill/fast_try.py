@@ -87,7 +87,7 @@ class FastTry:
                 words = (folder / "cmdline").read_bytes()
             except OSError:
                 continue
-            if f"-c\0{self.store}/".encode() in words:
+            if re.search(rb"-c(onfig)?\0" + re.escape(f"{self.store}/".encode()), words):
                 found.append(int(folder.name))
         return found
 

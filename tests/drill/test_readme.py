@@ -12,6 +12,7 @@ from ledgermq import __version__
 from tests.drill.fast_try import ROOT
 from tests.drill.reader import Reader
 from tests.support import wait_until
+from tests.support.toxiproxy import toxiproxy
 from tests.unit.docs.blocks import blocks_of
 
 pytestmark = pytest.mark.slow
@@ -61,6 +62,7 @@ def check_outputs(reader: Reader, page: str, shown: dict[str, str]) -> int:
 
 @pytest.mark.parametrize("page", ["README.md", "README.zh.md"])
 def test_readme(reader: Reader, page: str) -> None:
+    (reader.folder / "bin" / "toxiproxy-server").symlink_to(toxiproxy())
     shown = read(reader, page)
     assert check_outputs(reader, page, shown) == 1
     assert shown["hello.py"] == "b'order 1'\n"

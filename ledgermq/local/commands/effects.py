@@ -125,9 +125,8 @@ class _Watch:
             return (
                 f"No send has been acknowledged for {pace.pause_s(time.monotonic()):.1f} s{cause}."
             )
-        text = (
-            f"No send was acknowledged for {pace.longest_s:.{1 if pace.longest_s >= 1 else 2}f} s."
-        )
+        digits = 1 if pace.longest_s >= 1 else 2
+        text = f"No send was acknowledged for {pace.longest_s:.{digits}f} s."
         if tells_latency and (ms := pace.median_ms) is not None:
             usual = f"; before, it took {self._usual_ms:,.0f} ms" if self._usual_ms else ""
             is_explained = pace.longest_s < ms / 1000 + 2 * _PAUSE_S

@@ -60,7 +60,8 @@ class Toxics(Fault):
 
     def _remove(self) -> None:
         for link, name in self._added:
-            self.were_in_effect |= link.destroy_toxic(name)
+            if link.destroy_toxic(name):
+                self.were_in_effect = True
 
 
 def silent(links: Sequence[Link]) -> Toxics:

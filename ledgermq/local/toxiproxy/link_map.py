@@ -40,8 +40,8 @@ class LinkMap(Mapping[str, Any]):
         return name in self._links
 
     def __iter__(self) -> Iterator[str]:
-        # A loop over no links would break nothing, and its test would pass.
-        if not self._links:
+        # A loop that misses links would break nothing, and its test would pass.
+        if self._problem:
             raise TrialError(self._problem)
         return iter(self._links)
 

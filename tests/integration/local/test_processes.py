@@ -153,7 +153,7 @@ def test_a_process_that_is_busy_stopping_is_not_killed(
     with monkeypatch.context() as patched, caplog.at_level(logging.WARNING):
         patched.setattr(processes.os, "kill", lambda _, number: sent.append(number))
         processes.end_all({"n0": pid})
-    assert sent == [signal.SIGTERM, signal.SIGKILL]
+    assert sent == [signal.SIGTERM, signal.SIGCONT, signal.SIGKILL]
     assert [("still busy" in m, "kill -9" in m) for m in caplog.messages] == [
         (True, False),
         (False, True),

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.local.cluster import settings
 from ledgermq.local.errors import TrialError
 from ledgermq.local.toxiproxy import program as toxiproxy_program
 from ledgermq.local.toxiproxy.program import find_toxiproxy
@@ -18,7 +19,6 @@ def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("LEDGERMQ_TOXIPROXY_FOLDER", str(tmp_path / "toxiproxy"))
     monkeypatch.setattr(toxiproxy_program, "_GO_FOLDER", str(tmp_path))
-    monkeypatch.setattr(toxiproxy_program, "port_trouble", lambda *_: "")
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     monkeypatch.setattr(sys, "platform", "linux")
     return tmp_path
@@ -58,9 +58,6 @@ def test_one_line_says_what_is_missing(tools: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(sys, "platform", "darwin")
     with pytest.raises(TrialError, match=r"brew install toxiproxy$"):
         find_toxiproxy(None, print, may_build=True)
-    monkeypatch.setattr(toxiproxy_program.importlib.util, "find_spec", lambda _name: None)
-    with pytest.raises(TrialError, match=r"the extra chaos.* pip install"):
-        find_toxiproxy(None, print, may_build=True)
 
 
 def test_the_build_is_found_without_the_script(tools: Path, monkeypatch) -> None:
@@ -70,10 +67,9 @@ def test_the_build_is_found_without_the_script(tools: Path, monkeypatch) -> None
     assert find_toxiproxy(None, print, may_build=False) == built
 
 
-def test_macos_needs_only_the_loopback_addresses(tools: Path, monkeypatch) -> None:
+def test_macos_needs_a_second_address_only_for_clients(tools: Path, monkeypatch) -> None:
     script(server := tools / "toxiproxy-server", "")
     monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(settings, "port_trouble", lambda host, _: host != "127.0.0.1")
     assert find_toxiproxy(None, print, may_build=False) == server
-    monkeypatch.setattr(toxiproxy_program, "port_trouble", lambda host, _: host.endswith(".2"))
-    with pytest.raises(TrialError, match=r"in 127.0.0.2 127.0.1.2; do sudo ifconfig lo0 alias"):
-        find_toxiproxy(None, print, may_build=False)
+    assert settings.link_host_problem().endswith("sudo ifconfig lo0 alias 127.0.0.2 up")

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from ledgermq.local import cli
-from ledgermq.local.commands import dashboard
+from ledgermq.local.cluster.settings import from_environment
+from ledgermq.local.commands import dashboard, start
 
 FILE = "server.port = 8082\nrocketmq.config.namesrvAddr = 10.0.0.1:9876;10.0.0.2:9876\n"
 
@@ -89,10 +90,24 @@ def test_adding_a_user(folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: An
     assert file.read_text().startswith("anna = operate:")
 
 
-def test_start_shows_the_cluster(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("deployment", "page"), [("single", ""), ("dledger", "/raft")])
+def test_start_shows_the_cluster(folder: Path, monkeypatch, deployment: str, page: str) -> None:
     done: list[str] = []
-    monkeypatch.setattr(cli, "_start", done.append)
-    monkeypatch.setattr(cli, "run_dashboard", lambda settings: done.append(settings.name_server))
+    monkeypatch.setattr(start, "_start", lambda settings, **_: done.append(settings.deployment))
+    monkeypatch.setattr(start.dashboard, "run", lambda s, page: done.extend([s.name_server, page]))
     with pytest.raises(SystemExit):
-        cli.main(["start", "single", "--dashboard"])
-    assert done == ["single", "127.0.0.1:9876"]
+        cli.main(["start", deployment, "--dashboard"])
+    assert done == [deployment, "127.0.0.1:9876", page]
+
+
+@pytest.mark.parametrize(
+    ("addresses", "is_local"),
+    [
+        ("localhost:9876", True),
+        ("127.0.0.1:9876; LOCALHOST:9876;", True),
+        ("localhost:9877", False),
+        ("127.0.0.1:9876;10.0.0.1:9876", False),
+    ],
+)
+def test_only_the_local_cluster_has_drills(addresses: str, is_local: bool) -> None:
+    assert start.dashboard._is_name_server_of(from_environment({}), addresses) == is_local

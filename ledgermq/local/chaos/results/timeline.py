@@ -232,7 +232,7 @@ def _legend(record: RunRecord, y: float) -> Iterator[str]:
         entries["failed send"] = '<path class="failed" d="M12-4h0"/>'
     x = float(LEFT)
     for text, sign in entries.items():
-        label = f'<text class="faint" x="21">{text}</text>'
+        label = f'<text class="faint" x="21" y="0">{text}</text>'
         yield f'<g transform="translate({x:.0f} {y})">{sign}{label}</g>'
         x += 30 + LETTER * len(text)
 
