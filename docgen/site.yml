@@ -43,7 +43,7 @@ plugins:
 nav:
   - Getting started: [index.md, installation.md, quickstart.md]
   - Guides:
-      - Programs: [python.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, chaos.md]
+      - Programs: [python.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, drills.md, chaos.md]
       - Clusters:
           [deploy.md, containers.md, security.md, failover.md, relay.md, operate.md, scale.md,
            archive.md, site-loss.md, migrate.md, troubleshooting.md]

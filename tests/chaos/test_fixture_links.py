@@ -61,7 +61,7 @@ async def test_faults_with_await(ledgermq_chaos_cluster) -> None:
 
 
 def test_two_clusters_and_a_users_server(with_toxiproxy, tmp_path, monkeypatch) -> None:
-    for name in ("host", "port", "base_url"):
+    for name in ("host", "port"):
         monkeypatch.setattr(APIConsumer, name, getattr(APIConsumer, name))
     with (
         running_toxiproxy(tmp_path) as api,

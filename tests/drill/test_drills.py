@@ -146,7 +146,7 @@ def test_no_partition_is_faked(drills: FastTry) -> None:
 
     drills("start", "--toxiproxy")
     follower = next(name for name, (role, _) in drills.status().items() if "follower" in role)
-    drills.admin("removePeer", "-b", "RaftNode00", "--id", follower)
+    drills.admin("removePeer", "-b", "RaftNode00", "-i", follower, "--yes")
     assert "holds the addresses of its members" in drills("partition", "leader", code=1).stderr
     drills("stop")
     drills("start")

@@ -73,6 +73,16 @@ def test_readme(reader: Reader, page: str) -> None:
     assert "BODY: Hello RocketMQ" in commands
 
 
+def test_drills(reader: Reader) -> None:
+    (reader.folder / "bin" / "toxiproxy-server").symlink_to(toxiproxy())
+    page = "docs/drills.md"
+    assert check_outputs(reader, page, read(reader, page)) == 3
+    # The example is a test of its own.
+    [example] = [block.text for block in blocks_of(ROOT / page) if block.language == "python"]
+    tested = (ROOT / "tests/chaos/test_network_faults.py").read_text()
+    assert example.partition("\ndef ")[2] == tested.partition("\ndef ")[2]
+
+
 @pytest.mark.timeout(600)
 def test_installation_and_quick_start(reader: Reader) -> None:
     (reader.root / ".venv").unlink()  # The page creates its own.

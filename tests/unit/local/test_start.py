@@ -19,7 +19,7 @@ def test_shows_the_cluster_once_the_restarted_node_is_connected(
         return {"missingCopies": reports[0] if stays_missing else reports.pop() if reports else ""}
 
     monkeypatch.setattr(Cluster, "pid", lambda _, n: 1 if started or n.name != "n1" else None)
-    monkeypatch.setattr(Cluster, "start", started.append)
+    monkeypatch.setattr(Cluster, "start", lambda _: started.extend([True]))
     monkeypatch.setattr(Cluster, "status", status)
     monkeypatch.setattr(Cluster, "broker_ids", lambda _: {})
     monkeypatch.setattr(start.mqadmin, "main", lambda *_, **__: shown.append(bool(reports)))
