@@ -13,6 +13,7 @@ from ledgermq.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.registry import ProcessorRegistry
+from ledgermq.remoting.security_files import SecurityFiles
 from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
 
@@ -52,6 +53,9 @@ class NamesrvApp:
             now_ms,
         )
         self.access = Access.read(config.file, enabled=config.acl_enable)
+        tls = server_tls(config.tls)
+        files = SecurityFiles(self.access, tls)
+        self.server.security_status = files.status
         registry = ProcessorRegistry()
         processors.register(registry, self.server)
         acl.register(
@@ -65,9 +69,9 @@ class NamesrvApp:
             limits=SharedLimits.of(
                 config.max_partial_request_bytes, config.max_unread_answer_bytes, budget.current()
             ),
-            tls=server_tls(config.tls),
+            tls=tls,
         )
-        self._metrics = MetricsServer(self._figures)
+        self._metrics = MetricsServer(self._figures, files.certificates)
         self._rules_timer: asyncio.TimerHandle | None = None
         self._scan: asyncio.TimerHandle | None = None
 

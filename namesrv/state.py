@@ -33,6 +33,7 @@ class NameServer:
         tools: when each client has shown that it is a tool, see `is_tool`.
         listing: when each client has last asked for all brokers.
         registering: the last registration that was too long to be read at once.
+        security_status: see `SecurityFiles.status`.
     """
 
     config: NamesrvConfig
@@ -45,6 +46,7 @@ class NameServer:
     listing: WeakKeyDictionary[Connection, int] = field(default_factory=WeakKeyDictionary)
 
     registering: asyncio.Task[RemotingCommand] | None = None
+    security_status: Callable[[], dict[str, str]] = dict
 
     def __post_init__(self) -> None:
         """Create the empty route cache."""

@@ -100,9 +100,13 @@ class ServiceKeys:
         "fetchNamesrvAddrByAddressServer", v.boolean, False,
         "Without `namesrvAddr`, fetch the name servers from `addressServerUrl`",
     )  # fmt: skip
+    looks_up_name_servers: bool = key(
+        "fetchNameSrvAddrByDnsLookup", v.boolean, False,
+        "Register at every address of each host name in `namesrvAddr`, and follow changes in DNS",
+    )  # fmt: skip
     fetch_name_servers_interval_ms: int = key(
         "fetchNamesrvAddrInterval", v.integer(10), 10_000,
-        "Time between two requests to `addressServerUrl`", unit="ms",
+        "Time between two requests to `addressServerUrl`, or two look-ups in DNS", unit="ms",
     )  # fmt: skip
     address_server_url: str = key(
         "addressServerUrl", v.url, "",

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
+from ledgermq.base.net.look_up import slow_look_ups
 from ledgermq.base.shared_tasks import SharedTasks
 from ledgermq.base.tasks import current_task_cancelled
 from ledgermq.client.errors import (
@@ -192,6 +193,7 @@ class Routes:
                     return await _await_shared(running)
             except TimeoutError:
                 reason = f"{self.name_servers.text}: no answer within {timeout_ms} ms"
+                reason += slow_look_ups(self.name_servers.known, timeout_ms)
                 raise NameServerUnreachable(reason, self.name_servers.source) from None
             except NameServerUnreachable:
                 # The shared request may have had a shorter timeout than this call: try again.

@@ -18,6 +18,7 @@ from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError, short_name
 from ledgermq.base.latency import Histogram
 from ledgermq.base.net.listening import Listener, listen, stop_listening
+from ledgermq.base.net.tls.certificates import Certificate
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.base.tasks import cancel_all
 
@@ -90,8 +91,11 @@ Collect = Callable[[], Awaitable[Figures]]
 class MetricsServer:
     """Serves Prometheus; `collect` is called for each of its requests."""
 
-    def __init__(self, collect: Collect) -> None:
+    def __init__(
+        self, collect: Collect, certificates: Callable[[], list[Certificate]] = list
+    ) -> None:
         self._collect = collect
+        self._certificates = certificates
         # Concurrent scrapes share one rendered text.
         self._texts = SingleFlight(self._make_text)
         self._servers: list[Listener] = []
@@ -162,12 +166,27 @@ class MetricsServer:
             "Longest time in the last minute for which the process has served nothing new",
             round(longest_step_s(), 3),
         )
+        if certificates := self._certificates():
+            _add_certificates(figures, certificates)
         # In a thread, because the first import takes long.
         parts, lines = [await asyncio.to_thread(_about_process)], _lines(figures)
         while part := b"".join(islice(lines, _LINES)):
             parts.append(part)
             await budget.pause()
         return parts
+
+
+def _add_certificates(figures: Figures, certificates: list[Certificate]) -> None:
+    figures.gauge(
+        "ledgermq_certificate_expiry_timestamp_seconds",
+        "When a certificate in use expires, in seconds since 1970",
+        [({"file": str(found.file)}, found.end.timestamp()) for found in certificates],
+    )
+    figures.gauge(
+        "ledgermq_certificate_expiring",
+        "1: the renewal of a certificate in use is overdue",
+        [({"file": str(found.file)}, int(bool(found.warning()))) for found in certificates],
+    )
 
 
 def open_to_all(port: int) -> str:

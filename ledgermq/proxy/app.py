@@ -8,6 +8,7 @@ from ledgermq.base.net.tls.contexts import ClientTls, client_tls, server_tls
 from ledgermq.client.admin.session import Session
 from ledgermq.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.security_files import SecurityFiles
 from ledgermq.remoting.shared_limits import SharedLimits
 
 from .accounts import Accounts
@@ -45,14 +46,16 @@ class ProxyApp:
         self._users = self._make_user_cache(tls) if needs_users else None
         self._accounts = Accounts(self.access, self._users)
         self._counts = CallCounts()
-        self._metrics = MetricsServer(self._figures)
+        listener_tls = server_tls(config.tls, protocols=("h2",))
+        files = SecurityFiles(self.access, listener_tls, tls)
+        self._metrics = MetricsServer(self._figures, files.certificates)
         endpoint = Endpoint(config, self._metadata, self._clients)
         self._service = Service(endpoint, self._accounts, self._counts)
         self._listener = GrpcServer(
             self._service.serve,
             batch_handlers=self._service.batch_handlers,
             host=config.host,
-            tls=server_tls(config.tls, protocols=("h2",)),
+            tls=listener_tls,
             balancers=config.balancers,
             limits=config.limits,
             shared=SharedLimits.of(

@@ -1,7 +1,6 @@
 """Outgoing connections: one per address, opened when first used, dropped when lost."""
 
 import asyncio
-import socket
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -10,6 +9,7 @@ from ledgermq.base.errors import ConnectError, RequestTimeoutError
 from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.dial import dial
 from ledgermq.base.net.keepalive import enable_keepalive
+from ledgermq.base.net.look_up import ips_of, slow_look_ups, split_name
 from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.shared_tasks import SharedTasks
@@ -76,7 +76,8 @@ class RemotingClient:
             async with asyncio.timeout(timeout_ms / 1000):
                 return await asyncio.shield(opening)
         except TimeoutError as e:
-            raise ConnectError(address, f"no connection within {timeout_ms} ms") from e
+            note = slow_look_ups([address], timeout_ms)
+            raise ConnectError(address, f"no connection within {timeout_ms} ms{note}") from e
         except asyncio.CancelledError:
             if current_task_cancelled():
                 raise
@@ -161,12 +162,14 @@ class RemotingClient:
 async def open_connection(
     address: str, make: Callable[[], Connection], tls: ClientTls | None
 ) -> Connection:
-    """Connect to "host:port"; raise ConnectError if that fails."""
-    target = split_address(address)
-    if target is None:
-        raise ConnectError(address, "an address is host:port, for example 127.0.0.1:9876")
+    """Connect to "host:port", or to a result of `servers_behind`; raise ConnectError on failure."""
     try:
-        transport, connection = await _dial(make, *target, tls)
+        name, place = split_name(address)
+        target = split_address(place)
+        if target is None:
+            raise ValueError("an address is host:port, for example 127.0.0.1:9876")
+        ips = await ips_of(host_to_dial(*target))
+        transport, connection = await _dial(make, name or target[0], ips, target[1], tls)
     except (OSError, ValueError) as e:
         # ValueError: the text cannot be a host name.
         reason = getattr(e, "strerror", None) or str(e)
@@ -177,33 +180,18 @@ async def open_connection(
 
 
 async def _dial(
-    make: Callable[[], Connection], host: str, port: int, tls: ClientTls | None
+    make: Callable[[], Connection], host: str, ips: list[str], port: int, tls: ClientTls | None
 ) -> tuple[asyncio.Transport, Connection]:
-    """Connect to the first address of a host that accepts; IPv4 addresses come first, as in Java.
+    """Connect to the first address of a host that accepts.
 
     Each attempt has a timeout: the kernel retransmits after increasing pauses, while the next call
     sends its first packet at once.
     """
-    loop = asyncio.get_running_loop()
-    addresses = [host_to_dial(host, port)]
-    if not _is_ip(addresses[0]):
-        found = await loop.getaddrinfo(addresses[0], None, type=socket.SOCK_STREAM)
-        found.sort(key=lambda info: info[0] != socket.AF_INET)
-        addresses = [str(info[4][0]) for info in found]
     errors: list[OSError] = []
-    for address in addresses:
+    for ip in ips:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_MS / 1000):
-                return await dial(make, address, port, host=host, tls=tls)
+                return await dial(make, ip, port, host=host, tls=tls)
         except OSError as e:
             errors.append(e)
     raise errors[0]
-
-
-def _is_ip(host: str) -> bool:
-    """Whether a text is an IP address. Raises ValueError for a null character."""
-    for family in (socket.AF_INET, socket.AF_INET6):
-        with suppress(OSError):
-            socket.inet_pton(family, host)
-            return True
-    return False

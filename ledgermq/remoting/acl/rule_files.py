@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import CallerError, why_unreadable
+from ledgermq.base.watched_files import WatchedFiles
 
 from .file_accounts import AccountLines, read_account
 from .rules import Account, Rules
@@ -69,7 +70,6 @@ class RuleFiles:
 
     Attributes:
         rules: those of the last good reading.
-        problem: why the files cannot be used as they are now; "" if they can.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -79,35 +79,23 @@ class RuleFiles:
             CallerError: a file has a mistake, or there is none.
         """
         self.folder = folder
-        self.problem = ""
-        self._seen = self._state()
+        self._files = WatchedFiles(
+            lambda: files_in(folder), "The rules before this change still apply"
+        )
         self.rules = self._read()
 
-    def reload(self) -> bool:
-        """Read the files if one has changed; returns whether there are new rules."""
-        state = self._state()
-        if state == self._seen:
-            return False
-        self._seen = state
-        try:
-            self.rules = self._read()
-        except CallerError as e:
-            self.problem = str(e)
-            log.error("%s. The rules before this change still apply", e)
-            return False
-        self.problem = ""
-        log.info("access rules read: %d accounts", len(self.rules.accounts))
-        return True
+    @property
+    def problem(self) -> str:
+        """Why the files cannot be used as they are now; "" if they can."""
+        return self._files.problem
 
-    def _state(self) -> dict[Path, tuple[int, int, int]]:
-        found = {}
-        for path in files_in(self.folder):
-            try:
-                stat = path.stat()
-            except OSError:
-                continue  # deleted in this moment
-            found[path] = stat.st_mtime_ns, stat.st_size, stat.st_ino
-        return found
+    def reload(self) -> bool:
+        """Read the files if a change is not in effect; return whether there are new rules."""
+        return self._files.reload(self._load)
+
+    def _load(self) -> None:
+        self.rules = self._read()
+        log.info("access rules read: %d accounts", len(self.rules.accounts))
 
     def _read(self, changed: dict[Path, dict[str, Any]] | None = None) -> Rules:
         """Read all files; `changed`: the content that some of them will have."""
@@ -222,7 +210,8 @@ class RuleFiles:
             write_yaml(path, content)
         except OSError as e:
             raise CallerError(f"{path} cannot be written: {e.strerror}; nothing was changed") from e
-        self.rules, self._seen, self.problem = rules, self._state(), ""
+        self.rules = rules
+        self._files.mark_loaded()
 
 
 def _white_of(content: Mapping[str, Any], path: Path) -> list[str]:

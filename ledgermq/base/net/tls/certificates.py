@@ -6,7 +6,7 @@ from base64 import b64decode
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from ledgermq.base.errors import CallerError, why_unreadable
 from ledgermq.base.tools import output_of
@@ -22,8 +22,10 @@ _NEW_TEST_CERTIFICATE: Final = (
     *("-nodes", "-days", "3650", "-subj", "/CN=ledgermq test mode"),
 )
 # The two times of a certificate, each with its type and length: UTCTime or GeneralizedTime.
-_VALIDITY: Final = re.compile(rb"(?:\x17\x0d|\x18\x0f)\d+Z(?:\x17\x0d|\x18\x0f)(\d+)Z")
-_WARNING_DAYS: Final = 21
+_VALIDITY: Final = re.compile(rb"(?:\x17\x0d|\x18\x0f)(\d+)Z(?:\x17\x0d|\x18\x0f)(\d+)Z")
+_WARNING: Final = timedelta(weeks=3)
+# Programs renew a shorter-lived certificate after 50 to 90 % of its lifetime.
+_LONG_LIVED: Final = timedelta(weeks=12)
 _BEGIN_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
 # Object identifiers of the ciphers that OpenSSL 3 has moved to its provider "legacy": those of
 # PKCS 5 and 12 that name a hash, too, then DES-CBC and RC2-CBC. They are at the start of a key.
@@ -41,31 +43,46 @@ def trust_key(settings: TlsSettings, side: Side) -> str:
     return key if settings.is_set(key) else "tls.server.trustCertPath"
 
 
-def _end_of(file: Path) -> datetime | None:
-    """Return until when the first certificate in a file is valid; None: there is no good one."""
+class Certificate(NamedTuple):
+    """The first certificate in a file, as it was when the file was read."""
+
+    file: Path
+    start: datetime
+    end: datetime
+
+    def warning(self) -> str:
+        """Return a warning if it has expired, or its renewal is overdue; else ""."""
+        lifetime, now = self.end - self.start, datetime.now(UTC)
+        if self.end - now > (_WARNING if lifetime >= _LONG_LIVED else lifetime / 10):
+            return ""
+        when = "has expired" if self.end < now else "expires"
+        return (
+            f"the certificate {self.file} {when} on {self.end:%Y-%m-%d at %H:%M} UTC: whoever"
+            " checks it refuses to connect from then on. Put a new one in its place; a restart is"
+            " not necessary"
+        )
+
+
+def read_certificate(file: Path) -> Certificate | None:
+    """Return the first certificate in a file; None: there is no good one."""
     try:
         text = file.read_text("latin-1")
         body, footer, _ = text.partition(ssl.PEM_HEADER)[2].partition(ssl.PEM_FOOTER)
         found = footer and _VALIDITY.search(b64decode(body))
-        if not found:
-            return None
-        digits = found[1].decode()
-        digits = digits if len(digits) > 12 else f"20{digits}"
-        return datetime.strptime(f"{digits}+0000", "%Y%m%d%H%M%S%z")
+        return Certificate(file, _time(found[1]), _time(found[2])) if found else None
     except (OSError, ValueError):
         return None
 
 
-def warn_of_end(certificate: Path) -> str:
-    """Return a warning if a certificate has expired, or will soon; else ""."""
-    end, now = _end_of(certificate), datetime.now(UTC)
-    if end is None or end - now > timedelta(days=_WARNING_DAYS):
-        return ""
-    when = "has expired" if end < now else "expires"
-    return (
-        f"the certificate {certificate} {when} on {end:%Y-%m-%d}: whoever checks it refuses to"
-        " connect from then on. Put a new one in its place; a restart is not necessary"
-    )
+def _time(digits: bytes) -> datetime:
+    century = "" if len(digits) > 12 else "20" if digits < b"50" else "19"
+    return datetime.strptime(f"{century}{digits.decode()}+0000", "%Y%m%d%H%M%S%z")
+
+
+def warn_of_end(file: Path) -> str:
+    """Return `Certificate.warning` for a file; "" if it has no certificate."""
+    certificate = read_certificate(file)
+    return certificate.warning() if certificate else ""
 
 
 def load_certificate(context: ssl.SSLContext, settings: TlsSettings, side: Side) -> None:

@@ -3,21 +3,21 @@
 import asyncio
 import logging
 import ssl
-from collections.abc import Callable, Iterable, Sequence
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.config.properties import DEFAULT
 from ledgermq.base.errors import CallerError
+from ledgermq.base.watched_files import WatchedFiles
 
 from .certificates import (
     Side,
     load_authorities,
     load_certificate,
     load_test_certificate,
+    read_certificate,
     trust_key,
-    warn_of_end,
 )
 from .settings import TlsSettings
 
@@ -38,62 +38,51 @@ _NO_CERTIFICATE: Final = (
 # Warnings about certificates that expire; several contexts have the same ones.
 _logged_ends: set[str] = set()
 
-FileStamps = list[tuple[int, int, int] | None]
-
 
 class TlsContext:
     """An `ssl.SSLContext` that follows its files: a new certificate needs no restart.
 
-    They are looked at when a connection is opened, at most once a second. If new ones cannot be
-    used, the error is logged, and the context of before stays.
+    They are looked at when a connection is opened, at most once a second. While new ones cannot be
+    used, the context of before stays.
+
+    Attributes:
+        certificate: this process's own one in the context.
+        files: the certificate, its key and the authorities.
     """
 
-    def __init__(self, build: Callable[[], ssl.SSLContext], files: Iterable[Path]) -> None:
+    def __init__(
+        self, build: Callable[[], ssl.SSLContext], settings: TlsSettings, side: Side
+    ) -> None:
         """Build the context for the first time.
 
         Raises:
             CallerError: a file is missing or wrong; the text names it.
         """
+        own = _own(settings, side)
+        keys = f"tls.{own}.certPath", f"tls.{own}.keyPath", trust_key(settings, side)
         self._build = build
-        self._files = list(files)
-        self._stamps = self._read_stamps()
+        self._paths = [path for path in map(settings.path, keys) if path is not None]
+        is_test = side == "server" and settings["tls.test.mode.enable"] == "true"
+        self._own_path = None if is_test else settings.path(keys[0])
+        self.files = WatchedFiles(lambda: self._paths, "The certificates of before stay in use")
         self._looked_ms = mono_ms()
-        self._context = build()
+        self._load()
 
     def __call__(self) -> ssl.SSLContext:
         """Return the context for a new connection."""
-        if self._files and mono_ms() - self._looked_ms >= _LOOK_INTERVAL_MS:
+        if self._paths and mono_ms() - self._looked_ms >= _LOOK_INTERVAL_MS:
             self._looked_ms = mono_ms()
-            stamps = self._read_stamps()
-            if stamps != self._stamps:
-                self._stamps = stamps
-                self._rebuild()
-            self._warn_of_ends()
+            if self.files.reload(self._load):
+                log.info("new certificates are in use: %s", ", ".join(map(str, self._paths)))
+            for warning in {found.warning() for found in self._in_use} - _logged_ends - {""}:
+                _logged_ends.add(warning)
+                log.warning("%s", warning)
         return self._context
 
-    def _rebuild(self) -> None:
-        try:
-            self._context = self._build()
-        except CallerError as e:
-            log.error("%s. The certificates of before stay in use", str(e).rstrip("."))
-        else:
-            log.info("new certificates are in use: %s", ", ".join(map(str, self._files)))
-
-    def _warn_of_ends(self) -> None:
-        for warning in {warn_of_end(path) for path in self._files} - _logged_ends - {""}:
-            _logged_ends.add(warning)
-            log.warning("%s", warning)
-
-    def _read_stamps(self) -> FileStamps:
-        return [_stamp(path) for path in self._files]
-
-
-def _stamp(path: Path) -> tuple[int, int, int] | None:
-    try:
-        found = path.stat()
-    except OSError:
-        return None
-    return found.st_mtime_ns, found.st_size, found.st_ino
+    def _load(self) -> None:
+        self._context = self._build()
+        self._in_use = [found for found in map(read_certificate, self._paths) if found]
+        self.certificate = next((c for c in self._in_use if c.file == self._own_path), None)
 
 
 class ServerTls:
@@ -123,7 +112,8 @@ class ServerTls:
         self._needs_certificate = wanted == "require"
         self.context = TlsContext(
             lambda: _server_context(settings, protocols, checks_clients=wanted != "none"),
-            _files(settings, "server"),
+            settings,
+            "server",
         )
 
     def refusal(self, transport: asyncio.BaseTransport) -> str:
@@ -174,7 +164,7 @@ def client_tls(settings: TlsSettings, *, checks_host: bool = False) -> ClientTls
     if enabled == "false" or (mode == "disabled" and enabled != "true"):
         return None
     context = TlsContext(
-        lambda: _client_context(settings, checks_host=checks_host), _files(settings, "client")
+        lambda: _client_context(settings, checks_host=checks_host), settings, "client"
     )
     is_required = checks_host or enabled == "true" or mode == "enforcing"
     return ClientTls(context, is_required=is_required)
@@ -183,12 +173,6 @@ def client_tls(settings: TlsSettings, *, checks_host: bool = False) -> ClientTls
 def _own(settings: TlsSettings, side: Side) -> Side:
     """Return whose certificate a side uses: a client without one that of the server."""
     return side if settings.is_set(f"tls.{side}.certPath") else "server"
-
-
-def _files(settings: TlsSettings, side: Side) -> list[Path]:
-    own = _own(settings, side)
-    keys = f"tls.{own}.certPath", f"tls.{own}.keyPath", trust_key(settings, side)
-    return [path for path in map(settings.path, keys) if path is not None]
 
 
 def _server_context(

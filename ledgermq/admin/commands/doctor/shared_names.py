@@ -1,0 +1,49 @@
+"""The finding of `mqadmin doctor` about one host name that stands for several name servers."""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net.look_up import servers_behind
+from ledgermq.client.admin.session import Session
+from ledgermq.remoting.bodies.route import ClusterInfo
+from ledgermq.remoting.codes import RequestCode
+
+from .finding import Finding
+
+_MAX_SERVERS = 16
+
+
+async def infos_behind(session: Session, address: str) -> dict[str, ClusterInfo]:
+    """Return the brokers of each name server that responds, if the host name has several."""
+    found: dict[str, ClusterInfo] = {}
+
+    async def ask(server: str) -> None:
+        with suppress(LedgerMQError):
+            code = RequestCode.GET_BROKER_CLUSTER_INFO
+            found[server] = await session.read(server, code, ClusterInfo)
+
+    with suppress(OSError, ValueError):
+        async with asyncio.timeout(session.timeout_ms / 1000):
+            servers = await servers_behind(address)
+        if len(servers) > 1:
+            await asyncio.gather(*map(ask, servers[:_MAX_SERVERS]))
+    return dict(sorted(found.items()))
+
+
+def findings(address: str, brokers: Mapping[str, set[str]]) -> Iterator[Finding]:
+    """Yield a finding if the name servers behind an address know different brokers."""
+    everyone = set().union(*brokers.values())
+    lacking = [
+        f"{s} lacks {', '.join(sorted(everyone - b))}" for s, b in brokers.items() if b != everyone
+    ]
+    if lacking:
+        yield Finding(
+            f"{address} stands for several name servers, which know different brokers",
+            "A broker registers at only one address of a host name, and a client may ask another."
+            " It then finds no topic",
+            "; ".join(lacking),
+            "Set fetchNameSrvAddrByDnsLookup=true in the brokers' files and restart them one by"
+            " one, or list each name server in namesrvAddr. If that key is set, see their logs",
+        )
