@@ -24,7 +24,7 @@ from .config.load import BrokerConfig, read_config
 from .config.machine import ThisMachine, check_in_use, check_machine
 
 _HELP = """usage: mqbroker [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-v] [--check]
-                [--bootstrap [--force]]
+                [--bootstrap [--set-aside] [--force]]
  -c,--configFile <arg>       Broker config properties file
  -h,--help                   Print help
  -m,--printImportantConfig   Print important config item
@@ -33,7 +33,8 @@ _HELP = """usage: mqbroker [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-v] [--check]
  -v,--version                Print the version, and whether it runs C extensions
     --check                  Check the configuration, this machine and the archive, then exit
     --bootstrap              The group continues with this node's log; see below
-    --force                  With --bootstrap: even if another node has a longer log
+    --set-aside              With --bootstrap: even without intact entries behind damage
+    --force                  With --bootstrap: also even if another node has a longer log
 
 A single broker:
  mqbroker -n localhost:9876                                    all defaults, store in ~/store
@@ -52,7 +53,9 @@ A group's node with an empty or damaged store does not vote until a leader has b
 date. If a majority of the nodes is in this state, the group waits, because messages that were
 acknowledged may be lost. Restore the old stores. If there are none, give all nodes the same
 dLegerPeers, start them, and restart the one with the longest log once with --bootstrap; mqadmin
-doctor names it. A node refuses --bootstrap while it reaches a node with a longer log. The stores
+doctor names it. A node refuses --bootstrap while it reaches a node with a longer log. It also
+refuses to drop intact entries behind the damage of its log; with --set-aside it continues without
+them, and the nodes keep their files. A log that lacks only its oldest files continues. The stores
 that the group gives up are fenced if they return; see mqadmin fencedMessages.
 Log: broker.log in $ROCKETMQ_LOG_HOME, or in ~/logs/rocketmqlogs. Keys: docs/config.md.
 """
@@ -73,7 +76,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 class _Broker(Program[BrokerConfig]):
     def __init__(self) -> None:
         super().__init__("broker", _HELP)
-        for flag in ("--check", "--bootstrap", "--force", "--enable-proxy"):
+        for flag in ("--check", "--bootstrap", "--set-aside", "--force", "--enable-proxy"):
             self.parser.add_argument(flag, action="store_true")
 
     @override
@@ -84,8 +87,9 @@ class _Broker(Program[BrokerConfig]):
     def read(self, path: Path | None, options: Namespace) -> Reading[BrokerConfig]:
         overrides = {"namesrvAddr": options.namesrv} if options.namesrv else {}
         reading = read_config(path, overrides, os.environ)
-        if options.force and not options.bootstrap:
-            reading.problems.append("--force has no effect without --bootstrap. Remove it")
+        for flag, is_set in (("--force", options.force), ("--set-aside", options.set_aside)):
+            if is_set and not options.bootstrap:
+                reading.problems.append(f"{flag} has no effect without --bootstrap. Remove it")
         if options.enable_proxy:  # RocketMQ 5's quick start sets it
             reading.warnings.insert(0, _NO_PROXY)
         return reading
@@ -139,7 +143,11 @@ class _Broker(Program[BrokerConfig]):
     ) -> Exception | None:
         """Run the broker until a signal or a failure; return the failure."""
         app = BrokerApp(
-            config, bootstrap=options.bootstrap, force=options.force, on_waiting=self.announce
+            config,
+            bootstrap=options.bootstrap,
+            force=options.force,
+            set_aside=options.set_aside,
+            on_waiting=self.announce,
         )
         self.reporter.warn(app.access.warnings(config.bind_address, config.listen_port))
         await app.start()

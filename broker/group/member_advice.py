@@ -49,17 +49,25 @@ class MemberAdvice:
         )
 
     def _bootstrap(self) -> str:
-        core = self._node.core
+        core, stranded = self._node.core, self._node.ledger.stranded
         if not core.needs_operator or self._node.members.is_outdated:
             return ""
         # A removed node is not in its own list.
         places = {core.self_id: self._node.config.members[core.self_id]}
         places |= {i: (member.host, member.port) for i, member in self._node.members.now.items()}
+        rest = ""
+        if stranded and stranded.begin:
+            rest = ". It lacks only its oldest log files, and continues with all the others"
+        elif stranded and stranded.first.log_index <= self._node.ledger.marks.mark.index:
+            rest = (
+                f". It refuses that without --set-aside, because the group would lose the entries"
+                f" {stranded.first.log_index} to {stranded.last} behind the damage"
+            )
         return (
             "no leader: too many nodes of this group have an empty or damaged store. Bring their"
             " disks back, and start a node whose removal was interrupted. If that is not possible,"
             f" restart all nodes with dLegerPeers={configured(places).text}, and last"
-            f" {core.self_id}, which has the longest log, once with mqbroker --bootstrap"
+            f" {core.self_id}, which has the longest log, once with mqbroker --bootstrap{rest}"
         )
 
     def _peers(self) -> str:

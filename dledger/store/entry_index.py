@@ -107,13 +107,13 @@ class EntryIndex:
         """Return the unit of `index`, or None if it is missing or invalid. May read the disk."""
         flushed, buffer = self._tail
         at = (index - flushed) * UNIT_BYTES
-        data = bytes(buffer[at : at + UNIT_BYTES]) if at >= 0 else self._read(index, 1)
-        if len(data) < UNIT_BYTES:
-            return None
-        magic, pos, size, found, term = UNIT.unpack(data)
-        if magic != MAGIC or found != index:
-            return None
-        return IndexUnit(pos, size, index, term)
+        return (
+            _decode(bytes(buffer[at : at + UNIT_BYTES]), index) if at >= 0 else self.stored(index)
+        )
+
+    def stored(self, index: int) -> IndexUnit | None:
+        """Return the unit of `index` that the files have, even behind the end of the log."""
+        return _decode(self._read(index, 1), index)
 
     def check(self, headers: Sequence[EntryHeader]) -> None:
         """Compare the units of consecutive entries with the entries' headers.
@@ -160,3 +160,10 @@ class EntryIndex:
     def close(self) -> None:
         """Close the files. The next start rebuilds units that were not flushed."""
         self.segments.close()
+
+
+def _decode(data: bytes, index: int) -> IndexUnit | None:
+    if len(data) < UNIT_BYTES:
+        return None
+    magic, pos, size, found, term = UNIT.unpack(data)
+    return IndexUnit(pos, size, index, term) if (magic, found) == (MAGIC, index) else None

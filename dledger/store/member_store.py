@@ -67,6 +67,7 @@ class MemberStore:
         sync_flush: bool = True,
         alone: bool = False,
         bootstrap: bool = False,
+        sets_aside: bool = False,
         host: Host | None = None,
     ) -> None:
         """Open or create the store.
@@ -81,11 +82,12 @@ class MemberStore:
             alone: the configuration has no other node that could repair damage. Ignored once
                 the log defines the members.
             bootstrap: open the store even if no other node can repair its damage.
+            sets_aside: with `bootstrap`, even if intact entries are behind the damage.
             host: the real machine unless given.
 
         Raises:
             CallerError: the store is another node's, in use, has another segment size, was written
-                by a newer program, or its restore is not complete.
+                by a newer program, or its restore is not complete; or `bootstrap` is refused.
             DamagedError: durable bytes are not what was written, and this node is alone, or Java
                 wrote the store.
             FencedError: its group has replaced the store.
@@ -107,8 +109,10 @@ class MemberStore:
             if logged := [known for known in self.lists if known.is_logged]:
                 alone = all(len(known.members) == 1 for known in logged)
             lost_id = not self._identity.found or self._identity.damage is not None
-            self._open_files(opened, segment_bytes, data_folder)
+            self._open_files(opened, segment_bytes, data_folder, bootstrap=bootstrap)
             if bootstrap:
+                if not sets_aside:
+                    self._refuse_to_strand()
                 self._drop_later_snapshots()
             self._look_for_copy()
             self.standing, self.standing_reason = self._find_standing(
@@ -119,7 +123,9 @@ class MemberStore:
             opened.pop_all()
         self.store_id, self.originals = self._identity.store_id, self._identity.originals
 
-    def _open_files(self, opened: ExitStack, segment_bytes: int, data_folder: Path | None) -> None:
+    def _open_files(
+        self, opened: ExitStack, segment_bytes: int, data_folder: Path | None, *, bootstrap: bool
+    ) -> None:
         folder, disk = self._folder, self._host.disk
         self.hard_state = HardState(folder, disk)
         opened.callback(self.hard_state.close)
@@ -136,6 +142,7 @@ class MemberStore:
             disk=disk,
             verify_from=self._damage_file.pos,
             snapshot_index=self.snapshots.index,
+            skips_missing=bootstrap,
         )
         opened.callback(self.ledger.abandon)
 
@@ -182,8 +189,21 @@ class MemberStore:
         """
         self._identity.save(lists)
 
+    def _refuse_to_strand(self) -> None:
+        ledger, stranded = self.ledger, self.ledger.stranded
+        if stranded is None or stranded.first.log_index > ledger.marks.mark.index:
+            return
+        paths = [ledger.data.path_of(base) for base in stranded.files(ledger.data)]
+        raise CallerError(
+            f"--bootstrap is refused: it would drop the entries {stranded.first.log_index} to"
+            f" {stranded.last} behind the damage, in {len(paths)} log files from {paths[0]} to"
+            f" {paths[-1].name}. The damage: {ledger.damage}. Put that file back, or use another"
+            " node or a backup. To continue without those entries, add --set-aside: the nodes then"
+            " keep their files in another folder"
+        )
+
     def _drop_later_snapshots(self) -> None:
-        """For a bootstrap: drop the snapshots that are newer than the end of a damaged log."""
+        """For a bootstrap: set aside the snapshots that are newer than the end of a damaged log."""
         ledger, newest = self.ledger, self.snapshots.index
         if newest > ledger.end_index and not self.snapshots.go_back(
             ledger.end_index, ledger.begin.index

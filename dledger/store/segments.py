@@ -206,6 +206,12 @@ class Segments:
         """Remove the files that start before `base`, in ascending order."""
         self._drop([b for b in self.bases if b < base])
 
+    def move_out(self, base: int, folder: Path) -> None:
+        """Move a file into another folder of its file system; the caller syncs both folders."""
+        self.disk.rename(self.path_of(base), folder / self.path_of(base).name)
+        self._dirty.discard(base)
+        self._dropped.append(self._fds.pop(base))
+
     def _drop(self, bases: list[int]) -> None:
         """Remove files, in this order.
 

@@ -24,12 +24,21 @@ def find_intact_entry(log: Ledger) -> int | None:
     for start in starts:
         found = _find_intact(data.read_around(start, _LOOK_AHEAD_BYTES), start, log.end_index + 1)
         if found is not None:
+            return found.log_index
+    return None
+
+
+def find_stranded_entry(log: Ledger) -> entry.EntryHeader | None:
+    """Return the first intact entry behind the end of a damaged log, in any of its files."""
+    data = log.data
+    for start in (log.end_pos, *(base for base in data.bases if base > log.end_pos)):
+        if found := _find_intact(data.read_around(start, _LOOK_AHEAD_BYTES), start, log.end_index):
             return found
     return None
 
 
-def _find_intact(data: bytes, base_pos: int, after: int) -> int | None:
-    """Return the index of the first intact entry in `data` that is greater than `after`.
+def _find_intact(data: bytes, base_pos: int, after: int) -> entry.EntryHeader | None:
+    """Return the first intact entry in `data` whose index is greater than `after`.
 
     `base_pos` is the position of `data` in the log.
     """
@@ -40,14 +49,14 @@ def _find_intact(data: bytes, base_pos: int, after: int) -> int | None:
     while at >= 0:
         # Check the cheap condition first: an entry contains its own position.
         if data[at + 24 : at + 32] == (base_pos + at).to_bytes(8):
-            index = _intact_index(data, at)
-            if index is not None and index > after:
-                return index
+            header = _intact_header(data, at)
+            if header is not None and header.log_index > after:
+                return header
         at = data.find(magic, at + 1, end)
     return None
 
 
-def _intact_index(data: bytes, at: int) -> int | None:
+def _intact_header(data: bytes, at: int) -> entry.EntryHeader | None:
     try:
         header = entry.decode(data, at)
     except entry.EntryError:
@@ -56,4 +65,4 @@ def _intact_index(data: bytes, at: int) -> int | None:
     if len(body) != header.body_len:
         return None
     written_by_java = header.body_crc == 0 and header.chain_crc == 0
-    return header.log_index if written_by_java or crc32(body) == header.body_crc else None
+    return header if written_by_java or crc32(body) == header.body_crc else None

@@ -136,7 +136,7 @@ class Operator:
             for other in group.all:
                 self._give_all_peers(other)
             longest.end()
-            longest.start(bootstrap=True)
+            longest.start(bootstrap=True, set_aside=True)
             return
 
 

@@ -277,7 +277,7 @@ def test_standing_after_damaged_or_missing_files(
     if expected is Standing.DAMAGED:
         with pytest.raises(DamagedError, match=r"no other node.*--bootstrap"):
             opened(tmp_path, alone=True)
-    assert standing_of(tmp_path, bootstrap=True, alone=True) is expected
+    assert standing_of(tmp_path, bootstrap=True, sets_aside=True, alone=True) is expected
 
 
 @pytest.mark.parametrize("count", [1, 2])

@@ -120,9 +120,59 @@ async def test_damaged_group_of_one_continues_before_its_snapshot(tmp_path: Path
         await group.stop()
         (file,) = (path for path in app.config.dledger_data_dir.iterdir() if path.name.isdigit())
         file.write_bytes(file.read_bytes().replace(b"second", b"rotten"))
-        await group.start(bootstrap=True)
+        damaged = file.read_bytes()
+        with pytest.raises(CallerError, match=f"in 1 log files from {file} .*--set-aside"):
+            await group.start(bootstrap=True)
+        await group.start(bootstrap=True, set_aside=True)
         await group.send("T", b"new")
+        assert [path.read_bytes() for path in file.parent.glob("aside-*/*")] == [damaged]
         assert [message.body for message in await pull_all(group, "T")] == [b"first", b"new"]
+
+
+async def remove_log_files(group: Brokers, number: int) -> dict[str, list[Path]]:
+    """Fill four log files, stop the nodes, and remove one file of each; return the later ones."""
+    await group.create_topic("T")
+    for count in range(12):
+        await group.send("T", bytes([count]) * 20_000)
+    await group.same_metadata()
+    folders = {name: app.config.dledger_data_dir for name, app in group.apps.items()}
+    for name in folders:
+        await group.stop(name)
+    files = {name: sorted(folder.glob("0*"))[number:] for name, folder in folders.items()}
+    for paths in files.values():
+        paths.pop(0).unlink()
+    return files
+
+
+async def test_group_continues_without_its_oldest_files(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=1 << 16) as group:
+        files = await remove_log_files(group, 0)
+        apps = [await group.start(name) for name in files]
+        advised = await until(lambda: next((a for a in apps if a.engine.advice.check()), None))
+        assert "continues with all the others" in str(advised.engine.advice.reports)
+        ends = {app.config.dleger_self_id: app.log.ledger.stranded.last for app in apps}
+        await group.stop(best := max(ends, key=ends.__getitem__))
+        leader = await group.start(best, bootstrap=True)
+        assert await group.send("T", b"new") == 12
+        await until(lambda: {app.reader.min_offset("T", 0) for app in group.apps.values()} == {3})
+        assert leader.log.begin.pos == 1 << 16
+        assert not [*group.folder.rglob("aside-*")], "copies of the leader's files would fill disks"
+
+
+@pytest.mark.thorough
+async def test_every_node_keeps_the_files_behind_a_gap(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=1 << 16) as group:
+        files = await remove_log_files(group, 1)
+        before = {path: path.read_bytes() for paths in files.values() for path in paths}
+        await group.start("n1")
+        await group.start("n2")
+        with pytest.raises(CallerError, match=r"would drop the entries \d+ to \d+ .* 2 log files"):
+            await group.start("n0", bootstrap=True)
+        await group.start("n0", bootstrap=True, set_aside=True)
+        assert await group.send("T") == 3
+        await until(lambda: not any(app.log.ledger.has_leftovers for app in group.apps.values()))
+        for path, data in before.items():
+            assert [kept.read_bytes() for kept in path.parent.glob(f"*/{path.name}")] == [data]
 
 
 @pytest.mark.thorough
