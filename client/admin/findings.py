@@ -54,9 +54,10 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     ),
     Kind.UNREADABLE_QUEUE: (
         "cannot read all queues of {topic}",
-        "The topic has more write queues than read queues, so no consumer gets their messages",
-        "Raise the number of its read queues (-r) to that of its write queues: mqadmin help"
-        " updateTopic",
+        "The topic has more write queues than read queues, or its queues were reduced, so no"
+        " consumer gets these messages",
+        "Raise the number of its read queues (-r) until it includes these queues: mqadmin help"
+        " updateTopic. To give the messages up, run mqadmin skipAccumulatedMessage",
     ),
     Kind.PAUSED_HANDLER: (
         "has a worker whose pause does not end",

@@ -20,6 +20,7 @@ from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.base.errors import PeerError
 from ledgermq.client.admin.brokers import broker_config
 from ledgermq.client.admin.groups import group_table, is_own_group, put_groups
+from ledgermq.client.admin.hidden_messages import warn_of_hiding
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import put_topics, system_topics, topic_table
 from ledgermq.client.admin.updates import (
@@ -208,6 +209,7 @@ async def update_topic_list(
                 entry.add_to(batches, f"topic {name}", updates)
                 if warns:
                     await warn_of_reordering(session, name, queues_after(updates))
+                    await warn_of_hiding(session, updates, output.warn)
             return batches
 
         async def put(addr: str, topics: list[TopicConfig]) -> None:
