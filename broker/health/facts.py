@@ -153,14 +153,14 @@ class Obstacle(NamedTuple):
         cut: the sentence about the cut at which the group waits.
         lock: the client that has locked it.
         full_disk: the use of the disk, if the broker rejects messages because of it.
-        filter_wait: a message waits for a member with another filter.
+        filter_wait: a message waits for a member with another filter; a text names a starting one.
     """
 
     denial: str = ""
     cut: str = ""
     lock: str = ""
     full_disk: str = ""
-    filter_wait: bool = False
+    filter_wait: bool | str = False
 
 
 class GroupFacts(NamedTuple):

@@ -78,7 +78,7 @@ OF_ANY_STALL: Final[StallRules] = (
     Rule(lambda s: not s.group.facts.members, _AFTER_STALL, Kind.NO_MEMBERS),
     Rule(lambda s: s.obstacle.denial, CONFIRM, Kind.MISSING_RIGHTS),
     Rule(lambda s: s.is_paused and not s.runs_long, 0, _FINE),  # a pause has its own rule
-    Rule(lambda s: s.obstacle.filter_wait and not s.runs_long, CONFIRM, Kind.FILTER_WAIT),
+    Rule(lambda s: not s.runs_long and s.obstacle.filter_wait, CONFIRM, Kind.FILTER_WAIT),
     Rule(lambda s: s.obstacle.cut and s.group.moves, 0, _FINE),
     Rule(lambda s: s.obstacle.cut, CONFIRM, Kind.CUT),
     Rule(lambda s: s.queue.is_at_key_limit and not s.group.moves, CONFIRM, Kind.KEY_LIMIT),
