@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Protocol
 
-from .hidden_rows import LOCK_IDS, LOCKS_TERM
+from .hidden_rows import LOCK_IDS, LOCKS_TERM, LONG_LOCKS_ID
 from .metadata import Metadata
 from .offset_keys import FlatOffsets
 
@@ -82,8 +82,18 @@ class LockRows:
             self._node.commit_offset(*key, holder)
         return is_changed
 
+    def are_long(self, group: str, topic: str) -> bool:
+        """Whether a holder may go on for the whole life of its lock."""
+        return bool(self._node.query_offset(group, topic, LONG_LOCKS_ID))
+
+    def put_long(self, group: str, topic: str, *, are_long: bool) -> None:
+        """Set `are_long`."""
+        if are_long != self.are_long(group, topic):
+            self._node.commit_offset(group, topic, LONG_LOCKS_ID, int(are_long))
+
     async def commit(self, group: str, queues: list[tuple[str, int]]) -> None:
         """Return when no failover can undo the changes of these queues."""
         keys = [LOCKS_TERM, *((group, topic, LOCK_IDS[n]) for topic, n in queues)]
+        keys += [(group, t, LONG_LOCKS_ID) for t in dict(queues) if self.are_long(group, t)]
         rows: FlatOffsets = {key: self._node.query_offset(*key) or 0 for key in keys}
         await self._node.put_offsets(rows)

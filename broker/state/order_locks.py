@@ -19,7 +19,8 @@ from .topics import find_group, group_name_problem
 LOCK_LIVE_MS: Final = 60_000
 # A lock is released this long after its client has been found missing from the group.
 GONE_MS: Final = 5000
-# Java, Go and C++ consumers go on for so long after a renewal, even without a connection.
+# Java and Go consumers go on for so long after a renewal, even without a connection. C++ consumers
+# test their lock only once in 60 s of work, so it lasts `LOCK_LIVE_MS`, as at Java's broker.
 TRUSTED_MS: Final = 30_000
 # Java and Go consumers find a new leader within 30 s, and renew their locks every 20 s. A leader
 # knows all locks after this time, even if the previous one has not stored them.
@@ -39,6 +40,7 @@ class _Lock:
     Attributes:
         client_id: "" until this leader has seen the holder.
         kept_until_ms: until then it lasts even if its holder is missing.
+        is_long: that time is longer than `TRUSTED_MS`, also at the next leader.
     """
 
     holder: int
@@ -48,6 +50,7 @@ class _Lock:
     kept_until_ms: int = 0
     missing_since_ms: int | None = None
     awaits_commit: bool = False
+    is_long: bool = False
 
     def name(self, members: Iterable[str]) -> str:
         if not self.client_id:
@@ -104,7 +107,7 @@ class OrderLocks:
         members: Collection[str] = (),
         *,
         ordered: bool = True,
-        is_classic: bool = False,
+        trusted_ms: int = 0,
     ) -> list[MessageQueue]:
         """Lock queues or renew their locks; returns those that the client holds now.
 
@@ -115,7 +118,7 @@ class OrderLocks:
             now_ms: the time.
             members: ids of the group's connected clients; empty if they are not known.
             ordered: whether the client processes messages in order.
-            is_classic: whether it relies on `TRUSTED_MS`.
+            trusted_ms: how long it goes on without a connection.
         """
         held, me = [], holder_of(client_id)
         stored = me if ordered and group_name_problem(group) is None else 0
@@ -131,8 +134,11 @@ class OrderLocks:
                 lock = locks[queue_id] = _Lock(me, now_ms, awaits_commit=is_changed and ordered)
             lock.client_id, lock.is_ordered = client_id, ordered
             lock.renewed_ms, lock.missing_since_ms = now_ms, None
-            if is_classic:
-                lock.kept_until_ms = now_ms + TRUSTED_MS
+            lock.is_long = ordered and trusted_ms > TRUSTED_MS
+            if lock.is_long and stored and self._leads:
+                self._rows.put_long(group, queue.topic, are_long=True)
+            if trusted_ms:
+                lock.kept_until_ms = now_ms + trusted_ms
             elif client_id in members:
                 lock.kept_until_ms = 0
             held.append(queue)
@@ -223,13 +229,16 @@ class OrderLocks:
         Returns:
             Whether further locks will end unless their holders return.
         """
-        will_end = False
+        will_end = are_long = False
         for queue_id, lock in self._of(group, topic).items():
             is_unclaimed = lock.name(members) != lock.client_id and now_ms >= lock.kept_until_ms
             if is_unclaimed or not _is_held(lock, now_ms, members):
                 self._put(group, topic, queue_id, 0)
             else:
                 will_end |= lock.missing_since_ms is not None
+                are_long |= lock.is_long
+        if self._leads and not are_long:
+            self._rows.put_long(group, topic, are_long=False)
         return will_end
 
     def expire(self, now_ms: int, members_of: Callable[[str], Collection[str]]) -> None:
@@ -255,7 +264,12 @@ class OrderLocks:
     def _of(self, group: str, topic: str) -> dict[int, _Lock]:
         if (locks := self._locks.get((group, topic))) is None:
             stored, ms = self._rows.holders(group, topic) if self._leads else {}, self._leads_ms
-            locks = {n: _Lock(one, ms, kept_until_ms=ms + REJOIN_MS) for n, one in stored.items()}
+            is_long = self._rows.are_long(group, topic)
+            kept_ms = ms + (LOCK_LIVE_MS if is_long else REJOIN_MS)
+            locks = {
+                n: _Lock(one, ms, kept_until_ms=kept_ms, is_long=is_long)
+                for n, one in stored.items()
+            }
             self._locks[group, topic] = locks
         return locks
 

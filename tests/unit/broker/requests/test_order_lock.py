@@ -88,19 +88,32 @@ async def test_no_later_leader_revives_an_expired_lock() -> None:
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(
-    ("is_classic", "has_ended", "end_ms"),
-    [(False, False, 7000), (True, False, 31_000), (True, True, 7000)],
+    ("trusted_ms", "has_ended", "end_ms"),
+    [(0, False, 7000), (30_000, False, 31_000), (60_000, False, 61_000), (60_000, True, 7000)],
 )
-async def test_the_lock_of_a_member_that_has_left(is_classic, has_ended, end_ms, restarts) -> None:
+async def test_the_lock_of_a_member_that_has_left(trusted_ms, has_ended, end_ms, restarts) -> None:
     for now_ms in end_ms - 1, end_ms:
         locks = inherited()
-        locks.lock("g", "a", [queue(0)], 1000, ["a"], is_classic=is_classic)
+        locks.lock("g", "a", [queue(0)], 1000, ["a"], trusted_ms=trusted_ms)
         assert locks.set_missing("g", "T", "a", 2000, has_ended=has_ended)
         assert locks.store_ends("g", "T", now_ms, ()) == (now_ms < end_ms)
         if restarts:
             locks.take_over(["g"], now_ms)
         is_free = now_ms == end_ms or (has_ended and restarts)
         assert bool(locks.lock("g", "b", [queue(0)], now_ms, ["b"])) == is_free
+
+
+@pytest.mark.parametrize(("is_replaced", "free_ms"), [(False, 60_000), (True, 30_000)])
+async def test_the_next_leader_keeps_the_long_lock_of_a_cpp_client(is_replaced, free_ms) -> None:
+    locks = inherited()
+    locks.lock("g", "a", [queue(0)], 0, ["a"], trusted_ms=LOCK_LIVE_MS)
+    if is_replaced:
+        locks.unlock("g", "a", [queue(0)])
+        locks.lock("g", "java", [queue(0)], 0, ["java"], trusted_ms=30_000)
+    locks.store_ends("g", "T", 0, ["a", "java"])
+    locks.take_over(["g"], 0)
+    for now_ms in 0, free_ms - 1, free_ms:
+        assert bool(locks.lock("g", "b", [queue(0)], now_ms, ["b"])) == (now_ms == free_ms)
 
 
 @pytest.mark.parametrize(("members", "holder"), [("", ""), ("a", "a")])
