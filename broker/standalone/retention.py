@@ -115,7 +115,8 @@ class Retention:
             pause: waits for a number of seconds.
         """
         self._rules = RetentionRules.of(config)
-        self.gauge = DiskGauge(config, read_disks, log_bounds)
+        self.gauge = DiskGauge(config, read_disks, log_bounds, host.mono_ms)
+        commit_log.segments.freeing = self.gauge.freeing
         self.gauge.listeners.append(self._measured)
         self._log = commit_log
         self._config = config
@@ -172,7 +173,8 @@ class Retention:
         at_any_hour = self._requested_checks > 0
         self._requested_checks -= at_any_hour and is_regular
         for _ in range(self._rules.max_files):
-            excess = Excess(self.gauge.excess, 0, self._log_bounds()[1])
+            own = self.gauge.unfreed.still_needed(self.gauge.excess)
+            excess = Excess(own, 0, self._log_bounds()[1])
             needed = self._forced.needed_bytes(excess, self._host.mono_ms(), is_pending=False)
             base = self._due(needed, at_any_hour=at_any_hour)
             if base is None:

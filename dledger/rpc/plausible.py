@@ -11,6 +11,7 @@ from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.raft.messages import (
     FROM_LEADERS,
+    UNFREED_PERCENT,
     Admit,
     Heartbeat,
     HeartbeatReply,
@@ -94,7 +95,7 @@ def _field_problem(m: Message) -> str | None:
     elif isinstance(m, _HEARTBEATS):
         if m.seq < 1:
             return f"number {m.seq}"
-        if isinstance(m, HeartbeatReply) and not 0 <= m.disk_percent <= 100:
+        if isinstance(m, HeartbeatReply) and not 0 <= m.disk_percent <= UNFREED_PERCENT:
             return f"the disk is {m.disk_percent} % full"
     return None
 

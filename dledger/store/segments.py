@@ -6,9 +6,9 @@ disk would raise SIGBUS. Reads on the event loop use `preadv(RWF_NOWAIT)`.
 
 import errno
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from ledgermq.dledger.disk import Disk, OsDisk, Ranges, ensure_folder
@@ -33,6 +33,7 @@ class Segments:
     Attributes:
         threads: threads that free the space of removed files, which takes a second for a GiB on
             some disks. Without them it is freed immediately. Shut them down before `close`.
+        freeing: returns a context for each call that frees a removed file, from its size.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class Segments:
         # Start offsets of the files that had their full size when they were opened.
         self.whole: set[int] = set()
         self.threads: Executor | None = None
+        self.freeing: Callable[[int], AbstractContextManager[object]] = nullcontext
         # Descriptors of removed files: those that still take space, and those that are empty.
         self._to_empty: deque[int] = deque()
         self._dropped: deque[int] = deque()
@@ -239,7 +241,8 @@ class Segments:
         with suppress(IndexError):
             while True:
                 fd = self._to_empty.popleft()
-                self.disk.truncate(fd, 0)
+                with self.freeing(self.segment_bytes):
+                    self.disk.truncate(fd, 0)
                 # Only now may it be closed: the system can reuse a closed descriptor at any time.
                 self._dropped.append(fd)
 

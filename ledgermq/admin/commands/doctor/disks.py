@@ -1,17 +1,26 @@
 """The findings of `mqadmin doctor` about the disk of a broker."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.route import DiskState
+from ledgermq.remoting.bodies.store_reports import StoreKind
 
 from .finding import Finding
 
 
 def findings(
-    address: str, status: BrokerStatus, command: Callable[[str], str]
+    address: str, status: BrokerStatus, reports: Mapping[str, str], command: Callable[[str], str]
 ) -> Iterator[Finding]:
-    """Yield a finding if the disk is full or nearly full."""
+    """Yield findings if the disk is full or nearly full; `reports` are those of its store."""
+    if unfreed := reports.get(StoreKind.UNFREED_SPACE):
+        yield Finding(
+            f"removing log files frees no space on the disk of the broker {address}",
+            "Probably a snapshot of the file system, or a reflink copy of the store, keeps their"
+            " blocks. The broker now removes only expired files, and may soon refuse sends",
+            unfreed,
+            "Delete the snapshots or the copy, or enlarge the disk. The broker continues by itself",
+        )
     shorten = "Enlarge the disk, remove other files from it, or keep messages for a day only: "
     shorten += command(f"updateBrokerConfig -b {address} -k fileReservedTime -v 24")
     if status.disk_refusal:

@@ -41,11 +41,12 @@ class Log:
         self.reads = ReadsUnderWay(SIZE)
         # How much a removed file empties the disk.
         self.share = 0.0
+        self.disk_bytes = disk_at(0)[0].size
         self.retention = Retention(
             self,
             BrokerConfig(store_path_root_dir=folder, **config),
             Host(wall_ms=lambda: self.now_ms, mono_ms=lambda: self.mono_ms),
-            read_disks=lambda: disk_at(self.used_ratio),
+            read_disks=lambda: disk_at(self.used_ratio, self.disk_bytes),
             log_bounds=lambda: (0, self.dispatched),
             save_soon=lambda: None,
             dispatched=lambda: self.dispatched,
@@ -121,6 +122,57 @@ async def test_forced_removal_stops_once_there_is_room(tmp_path: Path) -> None:
     log.hour, log.used_ratio, log.share = 5, 0.88, 0.02
     assert await log.gone() == 2
     assert await log.gone() == 0
+
+
+async def removed_within(log: Log, seconds: int, written: float = 0.0) -> int:
+    """Check every second, while another program fills a share of the disk."""
+    count = 0
+    for _ in range(seconds):
+        count += await log.gone()
+        log.mono_ms += 1000
+        log.used_ratio += written
+    return count
+
+
+def needing_three_files(folder: Path) -> Log:
+    """Return a log of young files, each a hundredth of its disk; a removal frees nothing."""
+    log = Log(folder, [1.0] * 20, mapped_file_size_commit_log=SIZE)
+    log.hour, log.used_ratio, log.disk_bytes = 5, 0.875, 100 * SIZE
+    return log
+
+
+async def test_forced_removal_waits_for_space_that_is_freed_late(tmp_path: Path) -> None:
+    log = needing_three_files(tmp_path)
+    assert await removed_within(log, 30) == 3
+    log.used_ratio += 0.01
+    assert await removed_within(log, 5) == 1
+    log.used_ratio -= 0.04
+    assert await removed_within(log, 60) == 0
+
+
+async def test_forced_removal_that_frees_nothing_stops_until_it_helps(tmp_path: Path) -> None:
+    log = needing_three_files(tmp_path)
+    assert await removed_within(log, 50) == 3
+    assert await removed_within(log, 40, written=0.001) == 0
+    assert "has freed no space" in log.retention.gauge.futile_removal
+    os.utime(log.segments.path_of(3 * SIZE), (0, 0))
+    assert await removed_within(log, 20) == 1, "an expired file"
+    log.used_ratio, log.share = log.used_ratio - 0.04, 0.01  # the snapshot is deleted
+    assert await removed_within(log, 20) == 3
+    assert not log.retention.gauge.futile_removal
+
+
+async def test_space_that_another_program_takes_at_once_counts_as_freed(tmp_path: Path) -> None:
+    log = needing_three_files(tmp_path)
+    truncate, log.share = log.disk.truncate, -0.01
+
+    def free(fd: int, size: int) -> None:
+        truncate(fd, size)
+        log.used_ratio -= 0.01
+
+    log.disk.truncate = free
+    assert await removed_within(log, 55) == 18, "three files every 10 s"
+    assert not log.retention.gauge.futile_removal
 
 
 async def test_forced_removal_can_be_disabled(tmp_path: Path) -> None:

@@ -1,0 +1,21 @@
+# ruff: noqa: RUF012 (msgspec gives every instance an empty dict of its own)
+"""What a node reports about its store."""
+
+from enum import StrEnum
+from typing import ClassVar
+
+from .base import Body
+
+
+class StoreKind(StrEnum):
+    """The kinds of reports; a tool ignores those that it does not know."""
+
+    UNFREED_SPACE = "unfreed_space"
+
+
+class StoreReports(Body):
+    """Response to 77032: the evidence of each report, by its kind."""
+
+    always_plain: ClassVar[bool] = True
+
+    reports: dict[str, str] = {}
