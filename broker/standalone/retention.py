@@ -116,7 +116,7 @@ class Retention:
         """
         self._rules = RetentionRules.of(config)
         self.gauge = DiskGauge(config, read_disks, log_bounds, host.mono_ms)
-        commit_log.segments.freeing = self.gauge.freeing
+        self.gauge.watch(commit_log.segments)
         self.gauge.listeners.append(self._measured)
         self._log = commit_log
         self._config = config

@@ -47,7 +47,8 @@ class AtomicWrites:
                 self._to_sync.pop()
             for pos, data in writes:
                 self._segments.write(pos, data)
-        except DiskFullError:
+        except DiskFullError as error:
+            self._segments.on_failed_append(error)
             self._to_zero.extend((pos, pos + len(data)) for pos, data in writes)
             try:
                 self._zero_failed_writes()

@@ -33,6 +33,7 @@ class Segments:
     Attributes:
         threads: threads that free the space of removed files, which takes a second for a GiB on
             some disks. Without them it is freed immediately. Shut them down before `close`.
+        on_failed_append: gets the error of each append that has found no room.
         freeing: returns a context for each call that frees a removed file, from its size.
     """
 
@@ -67,6 +68,7 @@ class Segments:
         self.whole: set[int] = set()
         self.threads: Executor | None = None
         self.freeing: Callable[[int], AbstractContextManager[object]] = nullcontext
+        self.on_failed_append: Callable[[Exception], None] = lambda _error: None
         # Descriptors of removed files: those that still take space, and those that are empty.
         self._to_empty: deque[int] = deque()
         self._dropped: deque[int] = deque()

@@ -14,6 +14,7 @@ def store_reports(
 ) -> RemotingCommand:
     """The present reports of this node."""
     found = {
+        StoreKind.FAILED_APPEND: engine.gauge.failed_append,
         StoreKind.UNFREED_SPACE: engine.gauge.futile_removal,
     }
     body = StoreReports(reports={kind.value: text for kind, text in found.items() if text})

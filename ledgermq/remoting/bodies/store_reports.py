@@ -10,6 +10,7 @@ from .base import Body
 class StoreKind(StrEnum):
     """The kinds of reports; a tool ignores those that it does not know."""
 
+    FAILED_APPEND = "failed_append"
     UNFREED_SPACE = "unfreed_space"
 
 

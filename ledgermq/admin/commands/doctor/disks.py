@@ -21,6 +21,13 @@ def findings(
             unfreed,
             "Delete the snapshots or the copy, or enlarge the disk. The broker continues by itself",
         )
+    if (error := reports.get(StoreKind.FAILED_APPEND)) and not status.disk_refusal:
+        yield Finding(
+            f"the disk of the broker {address} has refused an append within the last minute",
+            "It has free bytes, so it probably has no free inodes, or a quota is exhausted",
+            error,
+            "Look at that folder with df -i and quota, and remove other programs' files",
+        )
     shorten = "Enlarge the disk, remove other files from it, or keep messages for a day only: "
     shorten += command(f"updateBrokerConfig -b {address} -k fileReservedTime -v 24")
     if status.disk_refusal:

@@ -1,14 +1,19 @@
 """What every node does every few seconds: it looks at its disk, and lets go what may go."""
 
+from errno import ENOSPC
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from ledgermq.dledger.errors import DiskFullError
+from tests.integration.admin.conftest import mqadmin
 from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.disks import disk_at
+from tests.support.requests import send_request
 
 
 def failing(error: Exception, calls: list[int]) -> Any:
@@ -61,3 +66,22 @@ async def test_a_node_tells_the_group_how_full_its_disk_is(
         await until(lambda: gauge.use.ratio == 0.2, what="a look at the leader's own disk")
         await until(lambda: leader.log.disk_percents()[0] == 86, what="the follower's disk")
         assert (gauge.use.ratio, gauge.is_full) == (0.2, False)
+
+
+async def test_doctor_names_a_failed_append_until_a_new_file_works(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Brokers(tmp_path, name_servers=1, mapped_file_size_commit_log=1 << 16) as group:
+        doctor = partial(mqadmin, "doctor", "-n", await group.name_server())
+        await group.create_topic("T")
+        await group.send("T", bytes(40_000))
+        app = await group.leader()
+        with monkeypatch.context() as no_inodes:
+            no_inodes.setattr(app.log.ledger.data, "_create", Mock(side_effect=OSError(ENOSPC, "")))
+            assert (await group.ask(app, send_request("T", bytes(40_000)))).code
+            await group.send("T", b"still fits")
+            said = (await doctor()).out
+        assert "inodes" in said
+        assert f"{app.log.ledger.data.path_of(1 << 16)}: no room" in said
+        await group.send("T", bytes(40_000))
+        assert "inodes" not in (await doctor()).out

@@ -73,7 +73,7 @@ class Log:
         """How many files one look removes."""
         before = len(self.segments.bases)
         await self.retention.check()
-        names = sorted(p.name for p in self.segments.folder.iterdir())
+        names = sorted(p.name for p in self.segments.folder.glob("0*"))
         assert names == [f"{base:020d}" for base in self.segments.bases]
         return before - len(self.segments.bases)
 
