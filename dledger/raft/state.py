@@ -88,8 +88,8 @@ class RaftState:
         self.granted: dict[NodeId, Grant] = {}
         # The candidates that this member has refused for their logs since it last heard a leader.
         self.refused: set[NodeId] = set()
-        # How full this member's disk is.
-        self.disk_percent = 0
+        # How full this member's disk is; see `DiskMeasured`.
+        self.disk_percent, self.disk_limit = 0, 99
         # Until then this member does not ask for votes, because it had no space for entries.
         self.barred_until_ms = NEVER_MS
         # When this member voted for another one; NEVER_MS once there is a leader or that one died.

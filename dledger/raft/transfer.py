@@ -58,6 +58,17 @@ def _best_follower(s: RaftState) -> NodeId | None:
     return best[0] if best is not None else None
 
 
+def follower_with_room(s: RaftState, max_percent: int) -> NodeId | None:
+    """Return the follower with the emptiest disk that can take over; 0 % is no report."""
+    found = [
+        (p.disk_percent, peer)
+        for peer, p in s.counted.items()
+        if p.phase is Phase.REPLICATE and _can_take_over(s, p) and is_fit(s, peer)
+        if 0 < p.disk_percent <= max_percent
+    ]
+    return min(found)[1] if found else None
+
+
 def is_fit(s: RaftState, peer: NodeId) -> bool:
     """Return whether a follower has room for messages, and is not slow."""
     found = s.suspicion_of(peer)
@@ -162,6 +173,8 @@ def _prefer(s: RaftState) -> None:
 
 
 def _may_return(s: RaftState, peer: NodeId) -> bool:
+    if peer in s.progress and s.progress[peer].disk_percent > s.disk_limit:
+        return False
     # Slower fsyncs do not matter at a leader, unless they make its election fail.
     found, limit_ms = s.suspicion_of(peer), s.config.timing.election_min_ms // 2
     if found and (found.symptom.delays_clients or found.symptom.own_ms > limit_ms):

@@ -5,6 +5,7 @@ import pytest
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.effects import TransferWanted
 from ledgermq.dledger.raft.events import CannotServe, DiskMeasured, LinkUp, TransferRequested
+from ledgermq.dledger.raft.leader import SILENT_DISK_MS
 from ledgermq.dledger.raft.messages import HeartbeatReply
 
 from .drive import N0, N1, N2, Member, heartbeat, member, synced
@@ -57,6 +58,24 @@ def test_disk_of_silent_follower_does_not_count() -> None:
     assert m.core.disk_percents == (20, 20)
 
 
+def test_silent_follower_keeps_its_room_for_some_minutes() -> None:
+    m, _ = synced()
+    m.step(DiskMeasured(15))
+    told(m, N1, 14)
+    told(m, N2, 100, after_ms=SILENT_DISK_MS - 1)
+    assert m.core.disk_percents == (100, 15)
+    told(m, N2, 100, after_ms=1)
+    assert m.core.disk_percents == (100, 100)
+
+
+@pytest.mark.parametrize(("first", "second", "target"), [(75, 40, N2), (75, 0, N1), (76, 90, None)])
+def test_emptiest_follower_can_take_over(first: int, second: int, target: NodeId | None) -> None:
+    m, _ = synced()
+    told(m, N1, first)
+    told(m, N2, second)
+    assert m.core.follower_with_room(75) == target
+
+
 def test_new_session_resets_disk_percentage() -> None:
     m, _ = synced()
     told(m, N1, 90)
@@ -106,16 +125,18 @@ def test_leader_gives_way_once_a_follower_has_space() -> None:
     assert m.all(TransferWanted) == [TransferWanted(N2)]
 
 
-def test_preferred_member_with_full_disk_does_not_take_over() -> None:
+@pytest.mark.parametrize("limit", [99, 85])
+def test_preferred_member_with_full_disk_does_not_take_over(limit: int) -> None:
     m, _ = synced(preferred=(N1,))
-    for percent in (100, 99):
+    m.step(DiskMeasured(0, limit))
+    for percent in (limit + 1, limit):
         for _ in range(110):
             told(m, N1, percent)
             told(m, N2, 0, after_ms=100)
             m.tick(0)
             if m.all(TransferWanted):
                 break
-        assert bool(m.all(TransferWanted)) == (percent == 99)
+        assert bool(m.all(TransferWanted)) == (percent == limit)
 
 
 def test_hand_over_prefers_follower_with_space() -> None:

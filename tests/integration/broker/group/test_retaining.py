@@ -85,3 +85,22 @@ async def test_doctor_names_a_failed_append_until_a_new_file_works(
         assert f"{app.log.ledger.data.path_of(1 << 16)}: no room" in said
         await group.send("T", bytes(40_000))
         assert "inodes" not in (await doctor()).out
+
+
+async def test_a_leader_whose_disk_alone_needs_room_hands_over_and_removes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = {"clean_resource_interval_ms": 10, "mapped_file_size_commit_log": 1 << 16}
+    async with Brokers(tmp_path, nodes=3, **settings) as group:
+        for app in group.apps.values():
+            monkeypatch.setattr(app.engine.gauge, "_read", partial(disk_at, 0.2))
+        await group.create_topic("T")
+        for _ in range(3):
+            await group.send("T", bytes(40_000))
+        old = await group.leader()
+        await until(lambda: old.log.disk_percents() == (20, 20))
+        await until(lambda: old.log.core.follower_with_room(20))
+        monkeypatch.setattr(old.engine.gauge, "_read", partial(disk_at, 0.87))
+        new = await group.leader(other_than=old)
+        await until(lambda: new.log.disk_percents() == (87, 20))
+        assert (await group.send("T"), new.metadata.log_begin) == (3, 0)

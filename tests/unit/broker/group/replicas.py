@@ -188,7 +188,7 @@ class FakeLog:
                 firsts.setdefault(pos - pos % SEGMENT_BYTES, index)
         return sorted(firsts.items())
 
-    def report_disk(self, percent: int) -> None:
+    def report_disk(self, percent: int, _limit: int) -> None:
         self.own_percent = percent
 
     def disk_percents(self) -> tuple[int, int]:
