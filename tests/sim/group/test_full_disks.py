@@ -1,19 +1,25 @@
-"""Once faults and failing handlers end, a disk that kept messages have filled delivers them all."""
+"""Full disks recover: those that kept messages have filled, and a follower that is left behind."""
 
 import asyncio
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
+from itertools import count
 from random import Random
 
 import pytest
 
-from tests.sim.world import S
+from ledgermq.broker.log.disk_limits import DiskUse
+from ledgermq.dledger.ids import Standing
+from tests.sim.world import MS, Loss, S
 
-from .calm import QUIET
+from .calm import QUIET, Calm
 from .consumer import Consumer
 from .group import Group
+from .member import Member
 from .run import Run
 from .subscriptions import BACKLOG
+from .test_member_changes import calm_group
 
 SETTINGS = replace(QUIET, clients=True, clean_forcibly=True, fault_ms=600)
 
@@ -50,3 +56,82 @@ def test_every_kept_message_is_delivered(kind: str, size: int, seed: int) -> Non
         traffic._drain()
         group.deliveries.check_end()
         assert world.run_until(traffic._has_room, 30 * S)
+
+
+def leave_behind(calm: Calm, last_files: int = 1) -> Member:
+    """Fill a follower's disk, and let the leader's log begin after that follower's end."""
+    full, leader = calm.followers[0], calm.leader.replica
+    for step in range(6):
+        if step == 2:
+            full.machine.disk.room = 0
+        calm.send([b"%d" % step * 40_000])
+        calm.wait(100 * MS)
+    begin = leader.log.ledger.segment_begins()[-last_files][1]
+    calm.leader.call(asyncio.ensure_future, leader.node.forget_before(begin))
+    assert calm.group.world.run_until(lambda: leader.log.begin.index == begin, 1 * S)
+    return full
+
+
+def has_caught_up(calm: Calm, member: Member) -> bool:
+    is_whole = member.running and member.standing is Standing.MEMBER
+    return is_whole and member.witness.claim == calm.leader.witness.held.end
+
+
+def test_a_full_follower_drops_its_log_and_still_makes_a_majority() -> None:
+    with calm_group() as calm:
+        full = leave_behind(calm)
+        vote = full.witness.hard_state
+        assert calm.group.world.run_until(lambda: has_caught_up(calm, full), 5 * S)
+        assert calm.group.operations["logs dropped on a full disk"] == 1
+        assert (full.witness.hard_state, full.machine.lives) == (vote, 1)
+        calm.followers[1].end()
+        answers = calm.send([b"later"])
+        calm.wait(100 * MS)
+        assert [isinstance(answer, Exception) for answer in answers] == [False]
+
+
+def test_a_full_follower_keeps_its_log_if_the_leaders_would_not_fit() -> None:
+    with calm_group() as calm:
+        calm.followers[0].replica.gauge._read = lambda: [DiskUse(1 << 20, 0)]
+        full = leave_behind(calm, last_files=3)
+        calm.wait(5 * S)
+        assert (full.whole, full.replica.log.begin.index) == (True, 0)
+        assert len(full.replica.log.ledger.data.bases) > 1
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("loss", [None, *Loss])
+def test_a_follower_crashes_at_each_step_of_dropping_its_log(loss: Loss | None) -> None:
+    assert next(step for step in count(1) if not survives_crash(step, loss)) > 20
+
+
+def survives_crash(step: int, loss: Loss | None) -> bool:
+    """Crash before a call of the disk; return False if the replacement has fewer calls."""
+    with calm_group() as calm:
+        full, world = calm.followers[0], calm.group.world
+        log, crash = full.replica.log, full.end if loss is None else partial(power_off, full, loss)
+        real, end, vote = log._replace_full_log, [], full.witness.hard_state
+
+        def replace_log(*args: object) -> None:
+            end.append(log.ledger.end_index)
+            full.process.at_disk_call(step, crash)
+            real(*args)
+            full.process.disarm()
+
+        log._replace_full_log = replace_log
+        leave_behind(calm)
+        assert world.run_until(lambda: bool(end), 5 * S)
+        if full.alive:
+            return False
+        full.start()
+        started = full.replica.log
+        assert started.core.standing is not Standing.MEMBER or started.core.last_index >= end[0]
+        assert full.witness.hard_state == vote
+        assert started.members.now.keys() == calm.leader.replica.log.members.now.keys()
+        assert world.run_until(lambda: has_caught_up(calm, full), 10 * S)
+        return True
+
+
+def power_off(member: Member, loss: Loss) -> None:
+    member.joined = False
+    member.machine.power_loss(loss)
