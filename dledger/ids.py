@@ -59,6 +59,7 @@ class Greeting(NamedTuple):
         stores: the voters' store ids in that list. If the list names this store or its original,
             even as a learner, both store ids are included.
         originals: its store ids before it was copied; empty once it is admitted.
+        election_min_ms: how long it grants no vote after a heartbeat; None if it does not say.
     """
 
     store: str = ""
@@ -67,6 +68,7 @@ class Greeting(NamedTuple):
     version: tuple[int, int] = NONE, NONE
     stores: frozenset[str] = frozenset()
     originals: frozenset[str] = frozenset()
+    election_min_ms: int | None = None
 
     @property
     def is_named(self) -> bool:

@@ -78,7 +78,7 @@ class Progress:
         self.in_flight_bytes = 0
         # When its last message of the current term arrived.
         self.heard_ms = now_ms
-        # When the newest heartbeat to which it replied was sent.
+        # When the newest heartbeat to which it replied was sent; earlier if its timeout is shorter.
         self.acked_seq_sent_ms = NEVER_MS
         # `match` at the last heartbeat.
         self._match_before = NONE

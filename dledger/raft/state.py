@@ -75,6 +75,8 @@ class RaftState:
         # Highest commit index that a leader has sent.
         self.leader_commit = NONE
         self.leader_heard_ms = NEVER_MS
+        # Until then a lease may rest on the longer election timeout of the previous process.
+        self.promised_until_ms = NEVER_MS
         self.hinted_until_ms = now_ms + config.timing.hint_span_ms
         # `timeout_ms` is the election timeout that was drawn last.
         self.deadline_ms, self.timeout_ms = now_ms, config.timing.election_max_ms
@@ -220,7 +222,10 @@ class RaftState:
 
     def hears_leader(self) -> bool:
         """Return whether a message of the leader arrived within the minimum election timeout."""
-        return self.now_ms - self.leader_heard_ms < self.config.timing.election_min_ms
+        is_promised = self.now_ms < self.promised_until_ms
+        return (
+            is_promised or self.now_ms - self.leader_heard_ms < self.config.timing.election_min_ms
+        )
 
     def reset_election_deadline(self) -> None:
         """Set the next election to a full random timeout from now."""

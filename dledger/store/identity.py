@@ -17,8 +17,8 @@ from .segments import translated_errors
 from .slots import refuse_newer
 
 # Version 1 had no "check". Version 3 has "members", and is written once the log has a list of them.
-# Both 2 and 3 may have "stores", the lists with `from_file`, "fileId" and "originals". Older
-# releases ignore these.
+# Both 2 and 3 may have "stores", the lists with `from_file`, "fileId", "originals" and
+# "electionMs". Older releases ignore these.
 FORMAT_VERSION = 3
 _WITHOUT_MEMBERS = 2
 # A copy may be copied again before a list names it.
@@ -38,6 +38,7 @@ class StoreIdentity:
         store_id: random, created with the store; a wiped or copied store gets a new one.
         originals: the ids that the store had before it was copied, the newest first.
         file_id: the `Disk.file_id` of the store's file `mark` at the last start; "" if unknown.
+        election_ms: the longest minimum election timeout on which a lease may rest; 0 if unknown.
         found: the file existed.
         damage: it existed and cannot be read; `store_id` is a new one.
         lists: lists of members whose entries are in the log, or were about to be written, by index.
@@ -73,6 +74,7 @@ class StoreIdentity:
         self._path = folder / "identity.json"
         self._wanted = {"group": group, "selfId": self_id, "segmentBytes": segment_bytes}
         self.store_id = self.file_id = ""
+        self.election_ms = 0
         self.originals: tuple[str, ...] = ()
         self.lists: tuple[MemberList, ...] = ()
         self.damage: DamagedError | None = None
@@ -121,6 +123,7 @@ class StoreIdentity:
                     " another storePathRootDir"
                 )
         self.store_id, self.file_id = store_id, str(found.get("fileId", ""))
+        self.election_ms = int(found.get("electionMs", 0))
         self.originals = tuple(map(str, found.get("originals", ())))
         self.lists = from_json([*found.get("stores", []), *found.get("members", [])])
 
@@ -141,6 +144,8 @@ class StoreIdentity:
         values = {"version": version, "storeId": self.store_id, **self._wanted}
         if self.file_id:
             values["fileId"] = self.file_id
+        if self.election_ms:
+            values["electionMs"] = self.election_ms
         if self.originals:
             values["originals"] = self.originals
         if members:

@@ -50,6 +50,8 @@ class MemberStore:
         marker: detects a copy that has overwritten the store; the LogServer advances it.
         lifted_version: member lists up to this term and index cannot fence it; see `fence.py`.
         replaces: it was restored in place of a group that the operator has given up.
+        earlier_election_ms: the longest minimum election timeout that earlier processes may
+            have promised to a leader.
         lost_lists: `identity.json` was lost, so some member lists may exist only in the log.
         restored_term: entries up to this term are of another group; see `restored.py`.
         standing: whether this member's vote and log can be relied on.
@@ -68,6 +70,7 @@ class MemberStore:
         alone: bool = False,
         bootstrap: bool = False,
         sets_aside: bool = False,
+        election_ms: int = 0,
         host: Host | None = None,
     ) -> None:
         """Open or create the store.
@@ -83,6 +86,7 @@ class MemberStore:
                 the log defines the members.
             bootstrap: open the store even if no other node can repair its damage.
             sets_aside: with `bootstrap`, even if intact entries are behind the damage.
+            election_ms: the minimum election timeout of this process.
             host: the real machine unless given.
 
         Raises:
@@ -105,6 +109,7 @@ class MemberStore:
                 host=self._host,
             )
             opened.callback(self._identity.close)
+            self._election_ms, self.earlier_election_ms = election_ms, self._identity.election_ms
             self._read_marks()
             if logged := [known for known in self.lists if known.is_logged]:
                 alone = all(len(known.members) == 1 for known in logged)
@@ -267,6 +272,8 @@ class MemberStore:
         identity = self._identity
         is_new = not identity.found or identity.damage is not None
         has_changed, identity.file_id = identity.file_id != self._file_id, self._file_id
+        if self._election_ms > identity.election_ms:
+            has_changed, identity.election_ms = True, self._election_ms
         if is_new:
             identity.save()
         elif self._is_copied:
@@ -276,6 +283,12 @@ class MemberStore:
             if not is_new and (has_changed or self._is_copied):
                 identity.save()
             self.marker.renew()
+
+    def forget_earlier_election(self) -> None:
+        """Store this process's timeout; call it when `earlier_election_ms` have passed."""
+        self._identity.election_ms = self._election_ms
+        with suppress(DiskFullError):  # the next start waits longer than it must
+            self._identity.save()
 
     def _save_last_run(self, *, running: bool) -> None:
         self._last_run.save(self._host.boot_id, sync_flush=self._sync_flush, running=running)

@@ -201,7 +201,18 @@ class Group:
         story.add(now_us, name, event)
         for effect in effects:
             story.add(now_us, name, effect)
+            if type(effect) is fx.RoleChanged and effect.role is fx.Role.LEADER:
+                self._check_leases(name, effect.term)
         self.observer.after_step(name, core, event, effects)
+
+    def _check_leases(self, name: NodeId, term: int) -> None:
+        """No earlier leader has a lease when a member is elected with the votes of a majority."""
+        if self.members[name].replica.log.core.bootstraps or self.is_replacing:
+            return
+        for other in self.all:
+            log = other.replica.log if other.alive and other.replica else None
+            if log and log.is_leader and log.core.term < term and log.has_lease():
+                raise ViolationError("lease_is_exclusive", f"{other.name} has one in term {term}")
 
     def sync_ended(self, name: NodeId, *, in_vain: bool) -> None:
         if in_vain:
