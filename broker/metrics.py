@@ -14,6 +14,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.health.metrics import add_consumer_groups
 from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.lost_log import LostLog
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.stats import StoreInfo
 from ledgermq.broker.state.topics import is_retry, is_system, system_groups
@@ -67,6 +68,7 @@ class BrokerMetrics:
     node_state: Callable[[], Mapping[str, str]]
     consumer_watch: ConsumerWatch
     late_commits: Mapping[LateCommit, int]
+    lost_log: LostLog
 
     async def collect(self) -> Figures:
         """Read all figures. Only a leader, or a master, knows consumers' lags for certain."""
@@ -183,6 +185,12 @@ class BrokerMetrics:
         )
 
     def _add_store(self, figures: Figures, info: StoreInfo) -> None:
+        loss = self.lost_log.recent
+        figures.gauge(
+            "ledgermq_log_lost_bytes",
+            "Committed bytes that the log lacks since the last hour, unless an operator knows it",
+            loss.earlier_pos - loss.first_pos if loss and not loss.is_known else 0,
+        )
         config, now_ms = self.config, self.engine.wall_ms()
         kept_ms = now_ms - info.earliest_store_time_ms if info.earliest_store_time_ms > 0 else 0
         kept_bytes = info.max_physical_offset - info.min_physical_offset

@@ -80,6 +80,7 @@ class Engine(ABC):
         commit_latency: seconds from a write to the log until consumers can read it.
         fsync_latency: seconds that an fsync of the log takes.
         is_clean: after `close`: whether the next start needs no recovery.
+        lost_unflushed: before this start, the machine went down while it ran with ASYNC_FLUSH.
     """
 
     metadata: Metadata
@@ -91,6 +92,7 @@ class Engine(ABC):
     commit_latency: Histogram
     fsync_latency: Histogram
     is_clean: bool
+    lost_unflushed: bool
 
     @property
     @abstractmethod

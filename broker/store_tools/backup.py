@@ -17,6 +17,7 @@ from typing import Final
 from ledgermq.base.flush import flush_to_disk
 from ledgermq.broker.config.access import protect_passwords
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.lost_log import mark_as_restored
 from ledgermq.broker.standalone.checkpoint import Checkpoint, Mark, StoreTimes
 from ledgermq.broker.standalone.recovery import open_commit_log
 from ledgermq.dledger.disk import PRIVATE_SUFFIX, OsDisk, ensure_folder
@@ -132,6 +133,7 @@ def restore(
             _refuse_old_members(config)
         if fences:
             mark_as_replacement(root, _DISK)
+        mark_as_restored(config)
 
 
 def _refuse_old_members(config: BrokerConfig) -> None:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.lost_log import mark_as_restored
 from ledgermq.broker.queues.queue_snapshot import encode_head, encode_queues
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.disk import OsDisk, ensure_folder
@@ -70,6 +71,7 @@ async def import_java_store(config: BrokerConfig, folders: Sequence[Path], repor
         try:
             with translated_errors(target, "write"):
                 await _fill(config, java, report)
+                mark_as_restored(config)
         except BaseException:
             for place in places:
                 shutil.rmtree(place, ignore_errors=True)

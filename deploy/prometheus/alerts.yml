@@ -103,6 +103,13 @@ groups:
           summary: "{{ $labels.consumer_group }} has lost up to {{ $value }} unread messages of {{ $labels.topic }}"
           description: "Retention has removed them. See the repair: mqadmin doctor -g {{ $labels.consumer_group }}"
 
+      - alert: LedgermqLogWentBack
+        expr: max by (cluster, node_id) (ledgermq_log_lost_bytes) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node_id }} lacks acknowledged data"
+          description: "It has started with empty or older stores. See the repair: mqadmin doctor"
+
       - alert: LedgermqDeadLetters
         expr: sum by (cluster, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[10m])) > 0 unless on (cluster, consumer_group) ledgermq_consumer_group_state{state="muted"}
         labels: { severity: warning }

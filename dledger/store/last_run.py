@@ -43,6 +43,10 @@ class LastRunFile:
         same_boot = boot_id != "" and boot_id == self.boot_id
         return self.running and not same_boot
 
+    def may_have_lost_entries(self, boot_id: str) -> bool:
+        """Return whether entries that counted before their fsync may be lost."""
+        return not self.sync_flush and self.may_have_lost_power(boot_id)
+
     def save(self, boot_id: str, *, sync_flush: bool, running: bool) -> None:
         """Write and sync; see `SlotFile.write`."""
         write_values(self._file, _FORMAT_VERSION, boot_id, sync_flush, running)

@@ -137,6 +137,7 @@ class MemberStore:
         self._last_run = LastRunFile(folder, disk)
         opened.callback(self._last_run.close)
         self.lost_power = self._last_run.may_have_lost_power(self._host.boot_id)
+        self.lost_unflushed = self._last_run.may_have_lost_entries(self._host.boot_id)
         self._damage_file = DamageFile(folder, disk)
         opened.callback(self._damage_file.close)
         self.snapshots = SnapshotStore(folder / "snapshot", disk)

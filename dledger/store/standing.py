@@ -64,7 +64,7 @@ def check_last_run(
         return [(Standing.LOST, str(last_run.damage))]
     if _is_ours(state) and not last_run.present:
         return [(Standing.LOST, f"{folder / 'life'} is missing")]
-    if not last_run.sync_flush and last_run.may_have_lost_power(boot_id):
+    if last_run.may_have_lost_entries(boot_id):
         return [(Standing.LOST, "with ASYNC_FLUSH the machine went down while this node ran")]
     return []
 

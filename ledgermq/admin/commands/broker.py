@@ -18,6 +18,7 @@ from ledgermq.admin.options import (
     local_time,
 )
 from ledgermq.admin.output import Cell, Columns
+from ledgermq.client.admin import brokers as operations
 from ledgermq.client.admin.brokers import (
     CleanUp,
     broker_config,
@@ -300,3 +301,23 @@ async def delete_expired_commit_log(
 ) -> None:
     """Ask the leaders."""
     await _clean(common, CleanUp.EXPIRED_LOG, broker_addr, cluster)
+
+
+@subcommand(
+    "confirmLoss",
+    help_text="End doctor's finding and the alert of a log that went back. No data changes.",
+    examples="mqadmin confirmLoss -n 127.0.0.1:9876 -c RaftCluster",
+    modifies=True,
+)
+@BROKER
+@CLUSTER
+async def confirm_loss(common: CommonOptions, broker_addr: str | None, cluster: str | None) -> None:
+    """Ask the leaders."""
+    async with common.session() as session:
+        leaders = await chosen_leaders(session, broker_addr, cluster)
+        for addr in leaders:
+            await operations.confirm_loss(session, addr)
+    if common.as_json:
+        output.show_json({"brokers": leaders})
+    else:
+        output.print_line("success")

@@ -12,6 +12,10 @@ class StoreKind(StrEnum):
 
     FAILED_APPEND = "failed_append"
     UNFREED_SPACE = "unfreed_space"
+    LOST_LOG = "lost_log"
+    KNOWN_LOST_LOG = "known_lost_log"
+    NEW_GROUP = "new_group"
+    POWER_LOSS = "power_loss"
 
 
 class StoreReports(Body):

@@ -43,6 +43,7 @@ READING = {
     "cleanExpiredCQ --cluster {cluster}": "success",
     "cleanUnusedTopic -c {cluster}": "success",
     "deleteExpiredCommitLog": "success",
+    "confirmLoss -c {cluster}": "success",
     "groupStatus": ["#Broker Name", "#Node", "#Addr", "#Role", "#Term", "#Last Index",
                     "#Commit Index", "#Match Index", "#Behind"],
     "benchmark producer -t T -q 20 -w 4": "[Complete] Total: 20 | Failed: 0 | RT(ms): p50 ",

@@ -273,7 +273,8 @@ async def test_a_whole_cluster_has_no_finding_until_a_name_server_dies(tmp_path)
         whole = await mqadmin("doctor", "-n", where, "-t", "T")
         broken = await mqadmin("doctor", "-n", f"{where};127.0.0.1:{dead}", "--json")
 
-    assert (whole.code, whole.out) == (0, "No problem found.\n")
+    verdict, note = whole.out.splitlines()
+    assert (whole.code, verdict, "was founded" in note) == (0, "No problem found.", True)
     assert broken.code == 1
     [finding] = broken.json
     assert finding["problem"] == f"the name server 127.0.0.1:{dead} does not answer"

@@ -178,7 +178,7 @@ async def change_cluster(t: Trial) -> None:
     rule = f"-c {{c}} -s User:by-{t.user} -r Topic:a -d Allow -a"
     await t.run(f"createAcl {rule} Pub -i 10.0.0.7", f"updateAcl {rule} Sub")
     assert await t.root.rules(f"by-{t.user}") == [Rule("Topic:a", ["Sub"], "Allow", ["10.0.0.7"])]
-    await t.run("deleteExpiredCommitLog -c {c}")
+    await t.run("deleteExpiredCommitLog -c {c}", "confirmLoss -c {c}")
 
 
 async def fenced_messages(t: Trial, options: str = "") -> None:

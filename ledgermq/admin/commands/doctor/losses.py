@@ -1,0 +1,39 @@
+"""The findings and notes of `mqadmin doctor` about a log that went back, or may have."""
+
+from collections.abc import Callable, Iterator, Mapping
+
+from ledgermq.remoting.bodies.store_reports import StoreKind
+
+from .finding import Finding
+
+_NOTES = {
+    StoreKind.KNOWN_LOST_LOG: "The broker {address} has an older log, as an operator knows: {}.",
+    StoreKind.NEW_GROUP: "The broker group of {address} was founded {}. If it is older, its nodes"
+    " have lost their stores.",
+    StoreKind.POWER_LOSS: "The broker {address} started {}, after its machine went down. With"
+    " ASYNC_FLUSH, the last messages are lost unless another node had them.",
+}
+
+
+def findings(
+    address: str, reports: Mapping[str, str], command: Callable[[str], str]
+) -> Iterator[Finding]:
+    """Yield a finding if a leader or master has a shorter log than the one before it."""
+    if evidence := reports.get(StoreKind.LOST_LOG):
+        yield Finding(
+            f"the broker {address} lacks acknowledged data",
+            "It has started with empty or older stores: a missing volume, another"
+            " storePathRootDir, a snapshot of a disk, a promoted slave, or a loss of power",
+            evidence,
+            "If the newer stores exist, keep them, and see mqadmin help fencedMessages. Restart"
+            " Java, Go and C++ consumers, which may skip new messages. This finding ends after an"
+            f" hour, or with: {command(f'confirmLoss -b {address}')}",
+        )
+
+
+def notes(reports: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
+    """Yield sentences about what needs no repair; `reports` are by address and kind."""
+    for address, found in reports.items():
+        for kind, text in _NOTES.items():
+            if kind in found:
+                yield text.format(found[kind], address=address)
