@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
-from ledgermq.local.chaos.situations import BUGS
+from ledgermq.local.chaos.results.situations import BUGS
 from tests.support.cluster import ROOT
+from tests.support.toxiproxy import toxiproxy
 
-from .shop import make_shop, report, run, toxiproxy
+from .shop import make_shop, report, run
 
 pytestmark = pytest.mark.chaos
 

@@ -12,6 +12,7 @@ from ledgermq import __version__
 from tests.drill.fast_try import ROOT
 from tests.drill.reader import Reader
 from tests.support import wait_until
+from tests.support.toxiproxy import toxiproxy
 from tests.unit.docs.blocks import blocks_of
 
 pytestmark = pytest.mark.slow
@@ -61,6 +62,7 @@ def check_outputs(reader: Reader, page: str, shown: dict[str, str]) -> int:
 
 @pytest.mark.parametrize("page", ["README.md", "README.zh.md"])
 def test_readme(reader: Reader, page: str) -> None:
+    (reader.folder / "bin" / "toxiproxy-server").symlink_to(toxiproxy())
     shown = read(reader, page)
     assert check_outputs(reader, page, shown) == 1
     assert shown["hello.py"] == "b'order 1'\n"
@@ -69,6 +71,16 @@ def test_readme(reader: Reader, page: str) -> None:
     assert "SEND_OK" in commands
     assert "Killed n" in commands
     assert "BODY: Hello RocketMQ" in commands
+
+
+def test_drills(reader: Reader) -> None:
+    (reader.folder / "bin" / "toxiproxy-server").symlink_to(toxiproxy())
+    page = "docs/drills.md"
+    assert check_outputs(reader, page, read(reader, page)) == 3
+    # The example is a test of its own.
+    [example] = [block.text for block in blocks_of(ROOT / page) if block.language == "python"]
+    tested = (ROOT / "tests/chaos/test_network_faults.py").read_text()
+    assert example.partition("\ndef ")[2] == tested.partition("\ndef ")[2]
 
 
 @pytest.mark.timeout(600)
