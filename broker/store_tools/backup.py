@@ -133,7 +133,7 @@ def restore(
             _refuse_old_members(config)
         if fences:
             mark_as_replacement(root, _DISK)
-        mark_as_restored(config)
+        mark_as_restored(config, _DISK)
 
 
 def _refuse_old_members(config: BrokerConfig) -> None:

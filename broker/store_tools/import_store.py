@@ -71,7 +71,7 @@ async def import_java_store(config: BrokerConfig, folders: Sequence[Path], repor
         try:
             with translated_errors(target, "write"):
                 await _fill(config, java, report)
-                mark_as_restored(config)
+                mark_as_restored(config, _DISK)
         except BaseException:
             for place in places:
                 shutil.rmtree(place, ignore_errors=True)
