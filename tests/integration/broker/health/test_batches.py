@@ -15,7 +15,7 @@ pytestmark = pytest.mark.thorough
 
 
 @pytest.mark.parametrize("kind", [Consumer, SimpleConsumer])
-async def test_only_batches_that_hang_or_fail_have_findings(site: Site, kind) -> None:
+async def test_only_batches_that_hang_or_fail_have_findings(site: Site, kind, caplog) -> None:
     await asyncio.gather(*(site.producer.send("Orders", "x", key=f"k{n}") for n in range(100)))
     handlers = {
         "collects": BatchHandler(len, max_size=1000, max_wait=600),
@@ -30,6 +30,8 @@ async def test_only_batches_that_hang_or_fail_have_findings(site: Site, kind) ->
     assert ("skipKey" in hung.repair, hung.stuck_keys) == (False, ())
     assert "backs off" in (await finding(site.admin, "fails", "retried_message")).cause
     await surveys(site, 15)
+    (remedies,) = (line for line in caplog.messages if "raise Pause" in line)
+    assert "Reject with messages=" in remedies
     assert [(await site.admin.health(group)).findings for group in ("collects", "waits")] == [
         ()
     ] * 2
