@@ -188,7 +188,7 @@ class BrokerMetrics:
         loss = self.lost_log.recent
         figures.gauge(
             "ledgermq_log_lost_bytes",
-            "Committed bytes that the log lacks since the last hour, unless an operator knows it",
+            "Committed bytes that a log which went back lacks; for an hour, or until confirmLoss",
             loss.earlier_pos - loss.first_pos if loss and not loss.is_known else 0,
         )
         config, now_ms = self.config, self.engine.wall_ms()
