@@ -58,12 +58,14 @@ def test_entries_behind_the_mark_are_recovered(tmp_path: Path, marked: int) -> N
 
 
 @pytest.mark.parametrize("byte", [3, 15, 31, 36, 48, 947])
-def test_broken_last_entry_is_a_torn_tail(tmp_path: Path, byte: int) -> None:
+def test_broken_last_entry_is_a_torn_tail(tmp_path: Path, byte: int, caplog) -> None:
     ledger = marked_at(tmp_path, 3)
     path, at, _ = place(ledger, 9)
     crash(ledger)
     flip(path, at + byte)
-    assert reopened(tmp_path) == [(1, b) for b in BODIES[:9]]
+    for _ in range(2):
+        assert reopened(tmp_path) == [(1, b) for b in BODIES[:9]]
+    assert caplog.text.count("the last entry, 9, is incomplete") == 1
     assert not any(path.read_bytes()[at:])
 
 

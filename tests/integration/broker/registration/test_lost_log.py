@@ -110,5 +110,6 @@ async def test_failovers_and_one_empty_node_are_no_loss(tmp_path: Path) -> None:
             await end(name := (await registered(group)).config.dleger_self_id)
             if is_emptied:
                 shutil.rmtree(group.folder / name)
-            await until(lambda app=await group.start(name): app.log.core.votes)
+            await group.start(name)
+            await until(lambda: all(app.log.core.votes for app in group.apps.values()))
             assert (await registered(group)).registrar.lost_log.recent is None
