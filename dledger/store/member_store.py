@@ -50,6 +50,8 @@ class MemberStore:
         marker: detects a copy that has overwritten the store; the LogServer advances it.
         lifted_version: member lists up to this term and index cannot fence it; see `fence.py`.
         replaces: it was restored in place of a group that the operator has given up.
+        earlier_election_ms: the longest minimum election timeout that earlier processes may
+            have promised to a leader.
         lost_lists: `identity.json` was lost, so some member lists may exist only in the log.
         restored_term: entries up to this term are of another group; see `restored.py`.
         standing: whether this member's vote and log can be relied on.
@@ -67,6 +69,8 @@ class MemberStore:
         sync_flush: bool = True,
         alone: bool = False,
         bootstrap: bool = False,
+        sets_aside: bool = False,
+        election_ms: int = 0,
         host: Host | None = None,
     ) -> None:
         """Open or create the store.
@@ -81,11 +85,13 @@ class MemberStore:
             alone: the configuration has no other node that could repair damage. Ignored once
                 the log defines the members.
             bootstrap: open the store even if no other node can repair its damage.
+            sets_aside: with `bootstrap`, even if intact entries are behind the damage.
+            election_ms: the minimum election timeout of this process.
             host: the real machine unless given.
 
         Raises:
             CallerError: the store is another node's, in use, has another segment size, was written
-                by a newer program, or its restore is not complete.
+                by a newer program, or its restore is not complete; or `bootstrap` is refused.
             DamagedError: durable bytes are not what was written, and this node is alone, or Java
                 wrote the store.
             FencedError: its group has replaced the store.
@@ -103,12 +109,15 @@ class MemberStore:
                 host=self._host,
             )
             opened.callback(self._identity.close)
+            self._election_ms, self.earlier_election_ms = election_ms, self._identity.election_ms
             self._read_marks()
             if logged := [known for known in self.lists if known.is_logged]:
                 alone = all(len(known.members) == 1 for known in logged)
             lost_id = not self._identity.found or self._identity.damage is not None
-            self._open_files(opened, segment_bytes, data_folder)
+            self._open_files(opened, segment_bytes, data_folder, bootstrap=bootstrap)
             if bootstrap:
+                if not sets_aside:
+                    self._refuse_to_strand()
                 self._drop_later_snapshots()
             self._look_for_copy()
             self.standing, self.standing_reason = self._find_standing(
@@ -119,13 +128,16 @@ class MemberStore:
             opened.pop_all()
         self.store_id, self.originals = self._identity.store_id, self._identity.originals
 
-    def _open_files(self, opened: ExitStack, segment_bytes: int, data_folder: Path | None) -> None:
+    def _open_files(
+        self, opened: ExitStack, segment_bytes: int, data_folder: Path | None, *, bootstrap: bool
+    ) -> None:
         folder, disk = self._folder, self._host.disk
         self.hard_state = HardState(folder, disk)
         opened.callback(self.hard_state.close)
         self._last_run = LastRunFile(folder, disk)
         opened.callback(self._last_run.close)
         self.lost_power = self._last_run.may_have_lost_power(self._host.boot_id)
+        self.lost_unflushed = self._last_run.may_have_lost_entries(self._host.boot_id)
         self._damage_file = DamageFile(folder, disk)
         opened.callback(self._damage_file.close)
         self.snapshots = SnapshotStore(folder / "snapshot", disk)
@@ -136,6 +148,7 @@ class MemberStore:
             disk=disk,
             verify_from=self._damage_file.pos,
             snapshot_index=self.snapshots.index,
+            skips_missing=bootstrap,
         )
         opened.callback(self.ledger.abandon)
 
@@ -182,8 +195,21 @@ class MemberStore:
         """
         self._identity.save(lists)
 
+    def _refuse_to_strand(self) -> None:
+        ledger, stranded = self.ledger, self.ledger.stranded
+        if stranded is None or stranded.first.log_index > ledger.marks.mark.index:
+            return
+        paths = [ledger.data.path_of(base) for base in stranded.files(ledger.data)]
+        raise CallerError(
+            f"--bootstrap is refused: it would drop the entries {stranded.first.log_index} to"
+            f" {stranded.last} behind the damage, in {len(paths)} log files from {paths[0]} to"
+            f" {paths[-1].name}. The damage: {ledger.damage}. Put that file back, or use another"
+            " node or a backup. To continue without those entries, add --set-aside: the nodes then"
+            " keep their files in another folder"
+        )
+
     def _drop_later_snapshots(self) -> None:
-        """For a bootstrap: drop the snapshots that are newer than the end of a damaged log."""
+        """For a bootstrap: set aside the snapshots that are newer than the end of a damaged log."""
         ledger, newest = self.ledger, self.snapshots.index
         if newest > ledger.end_index and not self.snapshots.go_back(
             ledger.end_index, ledger.begin.index
@@ -247,6 +273,8 @@ class MemberStore:
         identity = self._identity
         is_new = not identity.found or identity.damage is not None
         has_changed, identity.file_id = identity.file_id != self._file_id, self._file_id
+        if self._election_ms > identity.election_ms:
+            has_changed, identity.election_ms = True, self._election_ms
         if is_new:
             identity.save()
         elif self._is_copied:
@@ -256,6 +284,12 @@ class MemberStore:
             if not is_new and (has_changed or self._is_copied):
                 identity.save()
             self.marker.renew()
+
+    def forget_earlier_election(self) -> None:
+        """Store this process's timeout; call it when `earlier_election_ms` have passed."""
+        self._identity.election_ms = self._election_ms
+        with suppress(DiskFullError):  # the next start waits longer than it must
+            self._identity.save()
 
     def _save_last_run(self, *, running: bool) -> None:
         self._last_run.save(self._host.boot_id, sync_flush=self._sync_flush, running=running)

@@ -6,9 +6,9 @@ disk would raise SIGBUS. Reads on the event loop use `preadv(RWF_NOWAIT)`.
 
 import errno
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from ledgermq.dledger.disk import Disk, OsDisk, Ranges, ensure_folder
@@ -33,6 +33,8 @@ class Segments:
     Attributes:
         threads: threads that free the space of removed files, which takes a second for a GiB on
             some disks. Without them it is freed immediately. Shut them down before `close`.
+        on_failed_append: gets the error of each append that has found no room.
+        freeing: returns a context for each call that frees a removed file, from its size.
     """
 
     def __init__(
@@ -65,6 +67,8 @@ class Segments:
         # Start offsets of the files that had their full size when they were opened.
         self.whole: set[int] = set()
         self.threads: Executor | None = None
+        self.freeing: Callable[[int], AbstractContextManager[object]] = nullcontext
+        self.on_failed_append: Callable[[Exception], None] = lambda _error: None
         # Descriptors of removed files: those that still take space, and those that are empty.
         self._to_empty: deque[int] = deque()
         self._dropped: deque[int] = deque()
@@ -206,6 +210,12 @@ class Segments:
         """Remove the files that start before `base`, in ascending order."""
         self._drop([b for b in self.bases if b < base])
 
+    def move_out(self, base: int, folder: Path) -> None:
+        """Move a file into another folder of its file system; the caller syncs both folders."""
+        self.disk.rename(self.path_of(base), folder / self.path_of(base).name)
+        self._dirty.discard(base)
+        self._dropped.append(self._fds.pop(base))
+
     def _drop(self, bases: list[int]) -> None:
         """Remove files, in this order.
 
@@ -233,7 +243,8 @@ class Segments:
         with suppress(IndexError):
             while True:
                 fd = self._to_empty.popleft()
-                self.disk.truncate(fd, 0)
+                with self.freeing(self.segment_bytes):
+                    self.disk.truncate(fd, 0)
                 # Only now may it be closed: the system can reuse a closed descriptor at any time.
                 self._dropped.append(fd)
 
