@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from time import perf_counter
 
-from opentelemetry import metrics, propagate, trace
+from opentelemetry import metrics, propagate, trace, version
 
 from ledgermq import __version__
 from ledgermq.client.hooks import Hooks
@@ -83,10 +83,14 @@ class OpenTelemetry(Hooks):
 
 
 def _durations(meter: metrics.Meter, name: str) -> metrics.Histogram:
-    try:
-        return meter.create_histogram(name, "s", explicit_bucket_boundaries_advisory=_BOUNDS_S)
-    except TypeError:  # before OpenTelemetry 1.30, only a view of the application can set bounds
+    """Before OpenTelemetry 1.32, only a view of the application can set the bounds.
+
+    1.30 and 1.31 take advice, but may apply it to the application's histograms instead. Each SDK
+    requires the API of its own version.
+    """
+    if tuple(map(int, version.__version__.split(".")[:2])) < (1, 32):
         return meter.create_histogram(name, "s")
+    return meter.create_histogram(name, "s", explicit_bucket_boundaries_advisory=_BOUNDS_S)
 
 
 def _attributes(operation: str, topic: str) -> dict[str, str | int]:

@@ -29,8 +29,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar, overload
 
-from ledgermq import Admin, Consumer, ConsumerStats, SimpleConsumer, sync
-from ledgermq.base.errors import LedgerMQError
+from ledgermq import Consumer, ConsumerStats, SimpleConsumer, sync
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.client.arguments import to_seconds
 from ledgermq.client.routing.nameservers import TEST_CLUSTERS
@@ -44,6 +43,7 @@ from ledgermq.local.cluster.layout import FIRST_GROUP, PROXY
 from ledgermq.local.cluster.settings import link_host_problem
 from ledgermq.local.cluster.state import look
 from ledgermq.local.cluster.temporary import temporary_cluster
+from ledgermq.local.draining import Draining
 from ledgermq.local.faults import healing, network, signals, targets
 from ledgermq.local.faults.fault import AsyncFault, Fault
 from ledgermq.local.faults.proxying import verify
@@ -427,17 +427,20 @@ def drain(
         assert (stats.acknowledged, stats.dead_lettered) == (1, 0)
 
     Await the call if the consumer is one of asyncio. Retries count as lag. Dead letters, delayed
-    messages that are not due, and open transactions do not.
+    messages that are not due, and open transactions do not, nor do the names of a lite topic that
+    this consumer has not subscribed.
 
     Raises:
-        TrialError: the consumer group still has a lag after `timeout`.
+        TrialError: the consumer group still has a lag after `timeout`; the text names the handler's
+            last exception. Or the user lacks the right `Get Group:G`.
     """
     timeout_s = to_seconds("timeout", timeout)
     if isinstance(consumer, Consumer | SimpleConsumer):
         return _drain(consumer, handler, timeout_s)
+    draining = Draining(consumer._client)
     with ThreadPoolExecutor(1) as threads, consumer:
         run = threads.submit(consumer.run, handler)
-        consumer._call(partial(_wait_for_no_lag, consumer._client, run.done, timeout_s))
+        consumer._call(partial(draining.wait, run.done, timeout_s))
     run.result()
     return consumer.stats
 
@@ -445,45 +448,12 @@ def drain(
 async def _drain(
     consumer: Consumer | SimpleConsumer, handler: Callable[[Any], object], timeout_s: float
 ) -> ConsumerStats:
+    draining = Draining(consumer)
     await consumer.start()
     run = asyncio.create_task(consumer.run(handler))
     try:
-        await _wait_for_no_lag(consumer, run.done, timeout_s)
+        await draining.wait(run.done, timeout_s)
     finally:
         await consumer.close()
         await run
     return consumer.stats
-
-
-async def _wait_for_no_lag(
-    consumer: Consumer | SimpleConsumer, has_ended: Callable[[], bool], timeout_s: float
-) -> None:
-    """Wait for two equal readings without a lag: a retry can change its queue during one."""
-    end_s, last = time.monotonic() + timeout_s, None
-    instance = consumer._runner.work.inbox.instance
-    admin = Admin(instance.name_servers.text)
-    admin._keys, admin._tls = instance.transport.keys, instance.transport.tls or False
-    async with admin:
-        while not has_ended():
-            try:
-                lag = await _lag_of(consumer, admin)
-                state = f"has {lag} unfinished messages"
-            except LedgerMQError as e:  # as during a failover
-                lag, state = None, f"has an unknown lag ({e})"
-            stats = consumer.stats
-            is_idle = lag == 0 and consumer._runner.runs and not stats.in_progress
-            if is_idle and stats == last:
-                return
-            if time.monotonic() > end_s:
-                raise TrialError(
-                    f"After {timeout_s:g} s, the consumer group {consumer.group} {state}: {stats}."
-                    " Look for the handler's errors in the log, or raise timeout=."
-                )
-            last = stats if is_idle else None
-            await asyncio.sleep(_PAUSE_S)
-
-
-async def _lag_of(consumer: Consumer | SimpleConsumer, admin: Admin) -> int:
-    if isinstance(consumer, Consumer):  # it would commit only every 5 s
-        await consumer._member.commit_all(consumer._timeout_ms)
-    return sum(queue.lag for queue in await admin.lag(consumer.group))

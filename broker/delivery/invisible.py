@@ -4,7 +4,7 @@ Pop notes record the pops and acks of these messages in the log.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from heapq import nsmallest
 from itertools import chain, count, takewhile
 from operator import attrgetter
@@ -229,9 +229,9 @@ class InvisibleTable:
         """Return the pops of a group from a queue."""
         return [i for i in self._pops.values() if i.note.handle.queue == queue]
 
-    def handles_of(self, group: str) -> list[Handle]:
-        """Return the handles of a group's unordered pops."""
-        return [h for h in self._pops if h.queue.group == group and h.start >= 0]
+    def handles_of(self, concerns: Callable[[GroupQueue], bool]) -> list[Handle]:
+        """Return the handles of the unordered pops of some queues."""
+        return [h for h in self._pops if concerns(h.queue) and h.start >= 0]
 
     def unfinished(self, queue: GroupQueue) -> Unfinished | None:
         """Return the invisible messages of a queue, without those of a lease; None: it has none."""

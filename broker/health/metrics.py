@@ -5,6 +5,7 @@ Names and labels of the backlog: BrokerMetricsManager and ConsumerLagCalculator 
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import filterfalse
 from typing import Final
 
 from msgspec import Struct
@@ -97,7 +98,7 @@ class _Scrape:
     async def rows(self) -> list[_Row]:
         backlogs, rows = self._watch.backlogs, []
         await backlogs.prepare()
-        for group in backlogs.groups():
+        for group in filterfalse(backlogs.is_deleted, backlogs.groups()):
             rows += [await self._row(group, reading) for reading in list(backlogs.readings(group))]
             await budget.pause()
         return rows

@@ -1,0 +1,123 @@
+"""Runs a limited number of transaction checks at once; the others wait, and use up no attempts."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.logger import get_logger
+from ledgermq.client.routing.instance import Instance
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.transaction import (
+    RENEW_MS,
+    CheckTransactionStateRequest,
+    EndTransactionRequest,
+)
+from ledgermq.remoting.message import MessageExt, SysFlag
+
+log = get_logger(__name__)
+
+DEFAULT_CHECK_CONCURRENCY: Final = 32
+# A check that runs for longer may hang for good. It frees its place, and may be asked again.
+_SLOW_S = 60.0
+_MAX_WAITING: Final = 20_000
+_MAX_WAITING_BYTES: Final = 256 << 20
+_RENEWED_AT_ONCE: Final = 200
+
+
+@dataclass(slots=True)
+class _Question:
+    """The latest check of a transaction."""
+
+    connection: Connection
+    header: CheckTransactionStateRequest
+    message: MessageExt
+
+
+class WaitingChecks:
+    """The transaction checks of one producer; `decide` returns the outcome of a message."""
+
+    def __init__(
+        self,
+        instance: Instance,
+        group: str,
+        decide: Callable[[MessageExt], Coroutine[Any, Any, object]],
+        concurrency: int,
+    ) -> None:
+        self._instance, self._group, self._decide = instance, group, decide
+        self._places = asyncio.Semaphore(concurrency)
+        # The checks that wait or run, by transaction.
+        self._open: dict[object, _Question] = {}
+        self._bytes = 0
+        self._renewing: asyncio.Task[None] | None = None
+
+    def add(
+        self, connection: Connection, header: CheckTransactionStateRequest, message: MessageExt
+    ) -> None:
+        """Take a check; one that repeats an open one only says where the response must go."""
+        # A half message gets another position with each check, but keeps its id.
+        key = message.topic, header.broker_name, header.msg_id or header.commit_log_offset
+        if known := self._open.get(key):
+            known.connection, known.header = connection, header
+        elif len(self._open) >= _MAX_WAITING or self._bytes >= _MAX_WAITING_BYTES:
+            text = "%s: too many transaction checks wait, so the broker must repeat the next ones"
+            self._instance.once.warning(text, self._instance.transport.name)
+        else:
+            self._open[key] = question = _Question(connection, header, message)
+            self._bytes += len(message.body)
+            self._instance.spawn("transaction check", self._run(key, question))
+            if self._renewing is None or self._renewing.done():
+                self._renewing = self._instance.spawn("renew transaction checks", self._renew_all())
+
+    async def _run(self, key: object, question: _Question) -> None:
+        size_bytes = len(question.message.body)
+        try:
+            if self._places.locked():
+                self._send(question, None)
+            async with self._places:
+                answering = self._instance.spawn("transaction check", self._answer(question))
+                await asyncio.wait([answering], timeout=_SLOW_S)
+            if not answering.done():
+                text = "%s: the check of transaction %s still runs after %d s; give it a timeout"
+                log.warning(text, self._instance.transport.name, question.header.msg_id, _SLOW_S)
+        finally:
+            del self._open[key]
+            self._bytes -= size_bytes
+
+    async def _answer(self, question: _Question) -> None:
+        outcome = await self._decide(question.message)
+        if outcome is not None:
+            self._send(question, bool(outcome))
+
+    async def _renew_all(self) -> None:
+        due_ms = mono_ms()
+        while self._open:
+            due_ms = max(due_ms + RENEW_MS, mono_ms())
+            await asyncio.sleep((due_ms - mono_ms()) / 1000)
+            for count, (key, question) in enumerate(list(self._open.items()), 1):
+                if key in self._open:
+                    self._send(question, None)
+                if count % _RENEWED_AT_ONCE == 0:
+                    await asyncio.sleep(0)
+
+    def _send(self, question: _Question, commit: bool | None) -> None:
+        """Send the outcome; None renews the transaction, which never reopens an ended one."""
+        flags = {True: SysFlag.TRANSACTION_COMMIT, False: SysFlag.TRANSACTION_ROLLBACK, None: 0}
+        header = question.header
+        end = EndTransactionRequest(
+            producer_group=self._group,
+            tran_state_table_offset=header.tran_state_table_offset,
+            commit_log_offset=header.commit_log_offset,
+            commit_or_rollback=flags[commit],
+            msg_id=header.msg_id or "",
+            from_transaction_check=True,
+            transaction_id=header.transaction_id,
+            lmq_running=commit is None or None,
+        )
+        with suppress(LedgerMQError):  # the next leader asks again
+            question.connection.oneway(RemotingCommand(RequestCode.END_TRANSACTION, end.to_ext()))
