@@ -126,6 +126,11 @@ class CustomBuildHook(BuildHookInterface[Any]):
         """Add the compiled modules to the wheel, if they can be built."""
         self._folder = tempfile.mkdtemp()
         if version == "editable":
+            if not (ROOT / "ledgermq" / "client").is_dir():
+                raise FileNotFoundError(
+                    f"An editable install needs the symbolic links in {ROOT / 'ledgermq'}, and this"
+                    " copy lacks them. Use git clone, or install without -e."
+                )
             return  # imports the sources, where `python hatch_build.py` puts them
         try:
             made = build(Path(self._folder))

@@ -54,6 +54,8 @@ _NAMES: Final = {
         channelExpiredTimeout transactionHeartbeatPeriodSecond transactionHeartbeatBatchNum
         longPollingReserveTimeInMillis invisibleTimeMillisWhenClear maxRenewRetryTimes
         renewSchedulePeriodMillis tlsCertWatchIntervalMs""",
+    "RocketMQ's proxy has no such key either, although its Helm chart sets it": """
+        enableFlowControl enableFlowLimitAction""",
     "delayed messages wait as timer messages": "useDelayLevel messageDelayLevel",
     "it follows from maxMessageSize and maxUserPropertySize": "grpcMaxInboundMessageSize",
     "lite topics have fixed limits, and a quota in their consumer group": """

@@ -9,8 +9,9 @@ DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",
         "NAME": "shop",
-        # A thread cannot be cancelled, so the database calls need timeouts of their own.
-        "OPTIONS": {"connect_timeout": 5, "options": "-c statement_timeout=30s"},
+        # A thread cannot be cancelled, so the database calls need timeouts of their own. apps.py
+        # sets that of statements.
+        "OPTIONS": {"connect_timeout": 5},
     }
 }
 LOGGING = {
