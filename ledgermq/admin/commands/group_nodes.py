@@ -71,7 +71,7 @@ def _absent(leader: BrokerStatus, states: Collection[BrokerStatus]) -> dict[str,
 @click.option("-b", "--brokerName", "broker_name", help="Only this group.")
 async def group_status(common: CommonOptions, broker_name: str | None) -> None:
     """Ask every node; the leader knows up to where each log is equal to its own."""
-    rows = []
+    rows: list[tuple[object, ...]] = []
     async with common.session() as session:
         table = (await session.cluster_info()).broker_addr_table
         for name in sorted(table) if broker_name is None else [broker_name.strip()]:
