@@ -26,6 +26,11 @@ def moment(at_ms: int) -> str:
     return f"{datetime.fromtimestamp(at_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
+def time_of_day(at_ms: int) -> str:
+    """Format a time of today as "09:30:00", and any other like `moment`."""
+    return moment(at_ms).removeprefix(f"{datetime.now().astimezone():%Y-%m-%d} ")
+
+
 def duration(span_ms: float) -> str:
     """Format "450 ms", "1.5 s", "12 min", "5 h" or "2 d"."""
     if span_ms < 1000:

@@ -1,15 +1,16 @@
-"""What a broker has been over time, and who led its group. No I/O: callers pass the time."""
+"""What a broker has been over time, and who leads its group. No I/O: callers pass the time."""
 
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.client.admin.status import BrokerStatus, Traffic
 
 KEPT_MS = 3_600_000
 # After a longer silence a broker counts as down; it is asked twice a second.
 _SILENT_MS = 1500
+_KEPT_RUNS = 100
 
 LEADER, MASTER, CANDIDATE, DOWN, UNKNOWN = "leader", "master", "candidate", "down", "unknown"
 # A node that its group's leader does not list: it was not added yet, or was removed.
@@ -24,6 +25,14 @@ class RoleSpan(NamedTuple):
     term: int
 
 
+class Run(NamedTuple):
+    """The counts of one process of a broker, at its last response."""
+
+    responded_ms: int
+    stored: Traffic
+    delivered: Traffic
+
+
 @dataclass(slots=True)
 class Broker:
     """One broker, as long as it has been seen within the last hour.
@@ -36,6 +45,8 @@ class Broker:
         problem: why it did not respond the last time, else "".
         is_unreachable: that was an error, and not a timeout.
         roles: oldest first.
+        process: in a local cluster, see `DrillNode.state`; else "".
+        ended_runs: the last counts of the processes that it had before.
     """
 
     cluster: str
@@ -48,6 +59,8 @@ class Broker:
     problem: str = ""
     is_unreachable: bool = False
     roles: deque[RoleSpan] = field(default_factory=deque)
+    process: str = ""
+    ended_runs: deque[Run] = field(default_factory=lambda: deque(maxlen=_KEPT_RUNS))
 
     @property
     def node(self) -> str:
@@ -71,11 +84,18 @@ class Broker:
 
     @property
     def is_slow(self) -> bool:
-        """Whether it responds, but its leader reports that it does not keep up."""
-        return self.role != DOWN and self.node in self.leader.slow
+        """Whether it is in its group, but its leader reports that it does not keep up."""
+        return self.role not in {DOWN, CANDIDATE} and self.node in self.leader.slow
+
+    @property
+    def run(self) -> Run:
+        """The counts of its last process."""
+        return Run(self.responded_ms, self.info.stored, self.info.delivered)
 
     def record(self, info: BrokerStatus, now_ms: int) -> None:
         """Record a status response."""
+        if self.responded_ms and info.boot_ms != self.info.boot_ms:
+            self.ended_runs.append(self.run)
         self.info, self.responded_ms, self.problem = info, now_ms, ""
         self.is_unreachable = False
         self.look(now_ms)
@@ -99,6 +119,8 @@ class Broker:
         return self.info.term
 
     def _role_at(self, now_ms: int) -> str:
+        if self.process in {"paused", "ended"}:
+            return DOWN
         if self.problem or now_ms - self.responded_ms > _SILENT_MS:
             return DOWN if self.responded_ms or self.problem else UNKNOWN
         if self.in_group:
@@ -126,58 +148,18 @@ def has_slow_leader(group: Collection[Broker]) -> bool:
     )
 
 
-def voters_of(group: Iterable[Broker]) -> set[str]:
+def voters_of(group: Collection[Broker]) -> set[str]:
     """Return the nodes that count in a majority, as the last leader has listed them."""
     leader = next((broker.leader for broker in group if broker.leader.node), None)
     if leader is None:
-        return {broker.node for broker in group}
+        return {node for broker in group for node in (broker.node, *broker.info.peers)}
     return {leader.node, *leader.match_indexes} - set(leader.learners)
 
 
 def has_left(broker: Broker, group: Iterable[Broker], now_ms: int) -> bool:
     """Whether to remove a broker: it is down, and has left its group, moved, or ended long ago."""
-    if broker.role != DOWN:
+    if broker.role != DOWN or broker.process:
         return False
     is_outside = broker.in_group and broker.listed_role == OUTSIDE
     has_moved = any(b.node == broker.node and b.role != DOWN for b in group)
     return is_outside or has_moved or now_ms - broker.roles[-1].begin_ms > KEPT_MS
-
-
-class Election(NamedTuple):
-    """A change of leader.
-
-    `without_ms` is the time without a leader before it; None if the earlier leader is unknown.
-    """
-
-    at_ms: int
-    group: str
-    node: str
-    term: int
-    without_ms: int | None
-
-
-def elections(brokers: list[Broker]) -> list[Election]:
-    """Return the elections of these brokers' groups since they are watched, the newest first."""
-    found = []
-    for group in sorted({b.group for b in brokers if b.in_group}):
-        led = sorted(
-            (span.begin_ms, _end(broker, number), broker.node, span.term, number > 0)
-            for broker in brokers
-            if broker.group == group
-            for number, span in enumerate(broker.roles)
-            if span.role == LEADER
-        )
-        last_end: int | None = None
-        for begin_ms, end_ms, node, term, was_seen in led:
-            if was_seen:
-                without_ms = None if last_end is None else max(0, begin_ms - last_end)
-                found.append(Election(begin_ms, group, node, term, without_ms))
-            last_end = end_ms
-    return sorted(found, reverse=True)
-
-
-def _end(broker: Broker, number: int) -> int:
-    """Return when a span ended: at the last response, if the broker has been silent since."""
-    if number + 1 == len(broker.roles):
-        return broker.responded_ms
-    return broker.roles[number + 1].begin_ms

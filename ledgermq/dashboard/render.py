@@ -7,7 +7,7 @@ from typing import Self
 
 import jinja2
 
-from . import charts, formats
+from . import charts, formats, links
 from .texts import LANGUAGES, preferred, translator
 from .view import Page
 
@@ -80,6 +80,7 @@ class Renderer:
             "charts": charts,
             "formats": formats,
             "languages": LANGUAGES,
+            "link_states": links.STATES,
             "menu": _MENU,
             "name_server": name_server,
         }

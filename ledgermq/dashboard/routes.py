@@ -2,11 +2,12 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, TypeVar
 
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
 
+from .drill import Drill
 from .texts import Translate
 from .view import Field, Page, Pager, Search, url
 from .watch import Watch
@@ -14,22 +15,6 @@ from .watch import Watch
 T = TypeVar("T")
 
 ROWS = 50
-
-
-class Drill(Protocol):
-    """Breaks and repairs the nodes of a cluster on this machine, so that people see a failover."""
-
-    def states(self) -> Mapping[str, str]:
-        """Return address -> "runs", "paused" or "ended" of its brokers."""
-        ...
-
-    async def do(self, what: str, address: str) -> None:
-        """Do one of "kill", "pause", "resume" and "start" to a broker.
-
-        Raises:
-            LedgerMQError: it failed; the text says why.
-        """
-        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,21 +100,28 @@ DoAction = Callable[[Ask], Awaitable[Done]]
 
 
 class PageRoute(NamedTuple):
-    """A page, and how often an open one is made again."""
+    """A page, and how often an open one is made again.
+
+    Attributes:
+        describes_groups: it says itself what is wrong with a broker group.
+    """
 
     show: ShowPage
     every_s: float
+    describes_groups: bool
 
 
 PAGES: dict[str, PageRoute] = {}
 ACTIONS: dict[str, DoAction] = {}
 
 
-def page(path: str, every_s: float = 2.0) -> Callable[[ShowPage], ShowPage]:
+def page(
+    path: str, every_s: float = 2.0, *, describes_groups: bool = False
+) -> Callable[[ShowPage], ShowPage]:
     """Show the function's page at a path."""
 
     def add(show: ShowPage) -> ShowPage:
-        PAGES[path] = PageRoute(show, every_s)
+        PAGES[path] = PageRoute(show, every_s, describes_groups)
         return show
 
     return add

@@ -18,11 +18,12 @@ from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import ClientError
 
 from . import pages
+from .drill import Drill
 from .guard import Guard
 from .pages.notices import notices
 from .reading import ReadingAdmin, ReadingSession
 from .render import Look, Renderer
-from .routes import ACTIONS, PAGES, Ask, Drill, PageRoute
+from .routes import ACTIONS, PAGES, Ask, PageRoute
 from .texts import translator
 from .users import Users
 from .view import Notice, Page
@@ -76,7 +77,7 @@ class Dashboard:
         async with AsyncExitStack() as parts:
             self._session = await parts.enter_async_context(Session(addresses, keys=keys))
             self._admin = await parts.enter_async_context(Admin(name_server))
-            self._watch = Watch(self._session, self._admin)
+            self._watch = Watch(self._session, self._admin, self._drill)
             reading = ReadingSession(addresses, self._watch, keys)
             self._reading = await parts.enter_async_context(reading)
             parts.push_async_callback(self._watch.close)
@@ -153,7 +154,7 @@ class Dashboard:
 
     async def _make(self, route: PageRoute, ask: Ask, last: Page) -> tuple[Page, Page]:
         """Return the page, and the same below what is wrong; `last` if the cluster is silent."""
-        problems = notices(ask)
+        problems = notices(ask, of_groups=not route.describes_groups)
         try:
             last = await route.show(ask)
         except LedgerMQError as e:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, NamedTuple
 from urllib.parse import urlencode
 
 Tone = Literal["good", "warn", "bad", "plain"]
@@ -182,7 +182,11 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """The roles of nodes over time: node -> its spans; above them a figure, `load`."""
+    """The roles of nodes over time: node -> its spans; above them a figure, `load`.
+
+    Attributes:
+        legend: the meaning of each colour.
+    """
 
     kind: ClassVar = "timeline"
     label: str
@@ -190,6 +194,78 @@ class Timeline:
     lanes: Mapping[str, Sequence[Span]]
     begin_ms: int
     end_ms: int
+    legend: Mapping[Tone, str]
+
+
+class DrawnNode(NamedTuple):
+    """A node of a `Picture`, with its centre; `term` is 0 if it is unknown."""
+
+    name: str
+    x: int
+    y: int
+    role: Badge
+    term: int
+    buttons: Sequence[Form]
+
+
+class DrawnLink(NamedTuple):
+    """A line between two nodes; `state` is one of `links.STATES`. A leader is at its beginning."""
+
+    name: str
+    begin: tuple[int, int]
+    end: tuple[int, int]
+    state: str
+    label: str
+    buttons: Sequence[Form]
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """An entry of a log; `term` is None if it is unknown."""
+
+    index: int
+    term: int | None
+    is_committed: bool
+
+
+class DrawnLog(NamedTuple):
+    """A node's entry, if any, in each column; `is_stale` if the node does not respond."""
+
+    name: str
+    entries: Sequence[Entry | None]
+    is_stale: bool
+
+
+class Sentence(NamedTuple):
+    """An event in words."""
+
+    time: str
+    text: str
+    tone: Tone
+
+
+@dataclass(frozen=True, slots=True)
+class Picture:
+    """A Raft group; `indexes` are the columns of its logs, with None for a gap."""
+
+    kind: ClassVar = "picture"
+    width: int
+    height: int
+    nodes: Sequence[DrawnNode]
+    links: Sequence[DrawnLink]
+    indexes: Sequence[int | None]
+    logs: Sequence[DrawnLog]
+    events: Sequence[Sentence]
+
+
+@dataclass(frozen=True, slots=True)
+class Toolbar:
+    """Buttons and figures that stay in view."""
+
+    kind: ClassVar = "toolbar"
+    buttons: Sequence[Form]
+    figures: Sequence[Figure]
+    note: str
 
 
 @dataclass(frozen=True, slots=True)

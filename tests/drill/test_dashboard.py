@@ -3,11 +3,7 @@
 The picture in the README: LEDGERMQ_PICTURES=docs/images pytest tests/drill/test_dashboard.py
 """
 
-import os
 import re
-import signal
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from dataclasses import replace
@@ -19,8 +15,7 @@ from playwright.sync_api import Page, expect
 from ledgermq import Message, Reject, Rule, sync
 from ledgermq.local import Cluster, on_free_ports
 from tests.support import wait_until
-from tests.support.browser import browser_page, save_picture
-from tests.support.output import read_line
+from tests.support.browser import browser_page, running_dashboard, save_picture
 
 pytestmark = [pytest.mark.slow, pytest.mark.browser]
 
@@ -73,20 +68,8 @@ def traffic(cluster: Cluster) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def url(cluster: Cluster, traffic: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address that `ledgermq dashboard` prints."""
-    folder = tmp_path_factory.mktemp("dashboard")
-    env = os.environ | {
-        "STORE_ROOT": str(cluster.settings.folder),
-        "ROCKETMQ_LOG_HOME": str(folder),
-        "NAMESRV_ADDR": "",
-    }
-    command = [sys.executable, "-P", "-m", "ledgermq", "dashboard", "--port", "0"]
-    with subprocess.Popen(
-        command, cwd=folder, env=env, stdout=subprocess.PIPE, text=True
-    ) as process:
-        [found] = re.findall(r"http://\S+", read_line(process, "http://"))
+    with running_dashboard(cluster, tmp_path_factory.mktemp("dashboard")) as found:
         yield found
-        process.send_signal(signal.SIGINT)
-        assert process.wait(30) == 0
 
 
 @pytest.fixture
@@ -110,7 +93,7 @@ def test_every_page_opens(page: Page, tmp_path: Path) -> None:
         page.get_by_role("navigation").get_by_role("link", name=name).click()
         expect(page.get_by_role("heading", level=1)).to_have_text(name)
         expect(page.locator("#live")).to_have_text("Live")
-        expect(page.locator(".notice")).to_have_count(0)
+        expect(page.locator(".notice:not(.good)")).to_have_count(0)
     page.get_by_role("button", name="中文").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("用户")
 
@@ -308,7 +291,7 @@ def test_a_failover_by_clicks(page: Page, cluster: Cluster, tmp_path: Path) -> N
     expect(page.locator("#toasts p")).to_have_count(0)
     save_picture(page, "dashboard.png", tmp_path)
     row.get_by_role("button", name="Pause").click()
-    expect(row).to_contain_text("Down")
+    expect(row).to_contain_text("Paused")
     row.get_by_role("button", name="Resume").click()
     expect(row).to_contain_text("Follower")
 

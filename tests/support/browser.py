@@ -1,12 +1,19 @@
 """Debian's Chromium without a window, for the pages of the dashboard."""
 
 import os
+import re
 import shutil
+import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from playwright.sync_api import Page, expect, sync_playwright
+
+from ledgermq.local import Cluster
+from tests.support.output import read_line
 
 # The machine may be busy.
 PATIENCE_MS = 30_000
@@ -37,6 +44,27 @@ def browser_page(problems: list[str]) -> Iterator[Page]:
         page.on("pageerror", lambda error: problems.append(str(error)))
         yield page
         browser.close()
+
+
+@contextmanager
+def running_dashboard(cluster: Cluster, folder: Path, **variables: str) -> Iterator[str]:
+    """Run `ledgermq dashboard` for a local cluster, and yield the address that it prints."""
+    env = os.environ | variables
+    env |= {
+        "STORE_ROOT": str(cluster.settings.folder),
+        "ROCKETMQ_LOG_HOME": str(folder),
+        "NAMESRV_ADDR": "",
+    }
+    command = [sys.executable, "-P", "-m", "ledgermq", "dashboard", "--port", "0"]
+    with subprocess.Popen(
+        command, cwd=folder, env=env, stdout=subprocess.PIPE, text=True
+    ) as process:
+        try:
+            [found] = re.findall(r"http://[^\s/]+", read_line(process, "http://"))
+            yield found
+        finally:
+            process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 0
 
 
 def save_picture(page: Page, name: str, folder: Path) -> None:

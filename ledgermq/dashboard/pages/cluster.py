@@ -5,6 +5,8 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from datetime import date, datetime
+from typing import Literal
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
@@ -54,6 +56,10 @@ _SHOWN_GROUPS = 10
 
 def role_badge(ask: Ask, broker: Broker) -> Badge:
     """Return what a broker is now."""
+    if broker.role == DOWN and broker.process == "paused":
+        return Badge(ask.t("role_paused"), "bad")
+    if broker.role == DOWN and not broker.is_unreachable and broker.process != "ended":
+        return Badge(ask.t("role_silent"), "bad")
     if broker.is_slow:
         return Badge(ask.t("slow_role", role=ask.t(f"role_{broker.role}")), "warn")
     return Badge(ask.t(f"role_{broker.role}"), TONES.get(broker.role, "plain"))
@@ -79,8 +85,8 @@ async def cluster(ask: Ask) -> Page:
     figures = [
         Figure(t("rate_in"), _rate(*stored), t("per_second")),
         Figure(t("rate_out"), _rate(*delivered), t("per_second")),
-        _day(ask, stored, "stored_today"),
-        _day(ask, delivered, "delivered_today"),
+        _day(ask, brokers, "stored"),
+        _day(ask, brokers, "delivered"),
         Figure(t("brokers"), f"{len(running)} / {len(brokers)}", t("running"),
                "good" if len(running) == len(brokers) else "bad"),
         Figure(t("groups"), f"{len(groups) - len(leaderless)} / {len(groups)}", t("with_leader"),
@@ -154,9 +160,19 @@ def _rate(*traffic: Traffic) -> str:
     return rate(sum(one.per_second or 0 for one in traffic))
 
 
-def _day(ask: Ask, traffic: list[Traffic], label: str) -> Figure:
-    today, yesterday = sum(one.today for one in traffic), sum(one.yesterday for one in traffic)
-    return Figure(ask.t(label), today, ask.t("yesterday_count", count=f"{yesterday:,}"))
+def _day(ask: Ask, brokers: list[Broker], kind: Literal["stored", "delivered"]) -> Figure:
+    """Add up the counts, with those of ended processes: a failover must not look like a loss."""
+    by_age: Counter[int] = Counter()
+    for run in (run for b in brokers if b.responded_ms for run in (*b.ended_runs, b.run)):
+        age = (_date(wall_ms()) - _date(run.responded_ms)).days
+        traffic = run.stored if kind == "stored" else run.delivered
+        by_age.update({age: traffic.today, age + 1: traffic.yesterday})
+    label = ask.t("stored_today" if kind == "stored" else "delivered_today")
+    return Figure(label, by_age[0], ask.t("yesterday_count", count=f"{by_age[1]:,}"))
+
+
+def _date(at_ms: int) -> date:
+    return datetime.fromtimestamp(at_ms / 1000).astimezone().date()
 
 
 def _row(ask: Ask, broker: Broker) -> list[object]:
@@ -166,8 +182,7 @@ def _row(ask: Ask, broker: Broker) -> list[object]:
         Link(broker.node, url("/broker", address=broker.address)),
         role_badge(ask, broker),
         Code(broker.address),
-        _rate(stored),
-        _rate(delivered),
+        *(None if broker.role == DOWN else _rate(one) for one in (stored, delivered)),
         f"{stored.today:,} / {delivered.today:,}",
         f"{stored.yesterday:,} / {delivered.yesterday:,}",
         _disk(broker),

@@ -1,14 +1,16 @@
-"""The Raft groups live: who leads, how far each node is, and the elections of the last minutes."""
+"""The Raft groups live: who leads, who hears whom, how far each node is, and what has happened."""
 
 from collections.abc import Sequence
 from itertools import pairwise
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.status import ArchiveStatus
+from ledgermq.dashboard import links
 from ledgermq.dashboard.charts import growth_per_second
-from ledgermq.dashboard.formats import duration, moment, size
-from ledgermq.dashboard.history import DOWN, Broker, Election, elections, leader_of, voters_of
+from ledgermq.dashboard.formats import duration, moment, size, time_of_day
+from ledgermq.dashboard.history import DOWN, Broker, leader_of, voters_of
 from ledgermq.dashboard.routes import Ask, page
+from ledgermq.dashboard.story import Story
 from ledgermq.dashboard.view import (
     Badge,
     Card,
@@ -18,24 +20,27 @@ from ledgermq.dashboard.view import (
     Figure,
     Figures,
     Link,
+    Notice,
     Page,
     Span,
     Table,
     Timeline,
+    Tone,
     url,
 )
 from ledgermq.dashboard.watch import POLL_S, SHOWN_MS
 from ledgermq.remoting.bodies.route import presence
 
 from .cluster import TONES, role_badge
-from .drill import drill_buttons
+from .drill import drill_buttons, drill_toolbar
+from .notices import partition
+from .raft_picture import picture
 
 # The time line grows with what is known.
 _SHORTEST_MS = 60_000
-_SHOWN_ELECTIONS = 10
 
 
-@page("/raft", every_s=0.5)
+@page("/raft", every_s=POLL_S, describes_groups=True)
 async def raft(ask: Ask) -> Page:
     """Show each group."""
     groups = {
@@ -45,35 +50,77 @@ async def raft(ask: Ask) -> Page:
     }
     cards = [_group(ask, name, brokers) for name, brokers in groups.items()]
     empty = Empty(ask.t("no_groups"), ask.t("no_groups_next"), "ledgermq start dledger")
-    return Page(ask.t("raft"), cards or [Card(ask.t("groups"), [empty])], lead=ask.t("raft_lead"))
+    blocks = [*drill_toolbar(ask), *cards] if cards else [Card(ask.t("groups"), [empty])]
+    return Page(ask.t("raft"), blocks, lead=ask.t("raft_lead"))
 
 
 def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
-    t = ask.t
+    t, story = ask.t, ask.watch.stories[name]
     leader = leader_of(brokers)
     voters = voters_of(brokers)
     running = voters & {broker.node for broker in brokers if broker.role != DOWN}
+    together = max((_heard_by(story, node) & running for node in running), key=len, default=set())
     if leader is not None:
-        running -= {node for node, is_up in presence(leader.info.table).items() if not is_up}
-    found = elections(list(brokers))
+        absent = {node for node, is_up in presence(leader.info.table).items() if not is_up}
+        together = _heard_by(story, leader.node) & running - absent
     quorum = len(voters) // 2 + 1
-    figures = Figures(
-        [
-            Figure(t("leader"), leader.node if leader else t("none"),
-                   tone="good" if leader else "bad"),
-            Figure(t("term"), max((b.term for b in brokers), default=0), t("term_hint")),
-            Figure(t("nodes"), f"{len(running)} / {len(voters)}", t("quorum", count=quorum),
-                   "good" if len(running) == len(voters) else "warn" if len(running) >= quorum
-                   else "bad"),
-            Figure(t("last_election"), moment(found[0].at_ms)[11:] if found else None,
-                   _without(ask, found[0]) if found else ""),
-            *(_archive(ask, leader.info.archive) if leader else []),
-        ]
-    )  # fmt: skip
+    tone: Tone = "good" if together == voters else "warn"
+    if leader is None or len(together) < quorum:
+        tone = "bad"
+    figures = [
+        Figure(t("leader"), leader.node if leader else t("none"), tone="good" if leader else "bad"),
+        Figure(t("term"), max((b.term for b in brokers), default=0), t("term_hint")),
+        Figure(
+            t("nodes_in_touch"), f"{len(together)} / {len(voters)}", t("quorum", count=quorum), tone
+        ),
+        _last_election(ask, story),
+        *(_archive(ask, leader.info.archive) if leader else []),
+    ]
+    if leader is None:
+        outlook = t("outlook_election") if len(together) >= quorum else t("outlook_no_majority")
+    elif len(together) < quorum:
+        outlook = t("outlook_weak_leader", node=leader.node)
+    else:
+        outlook = t("outlook_works", node=leader.node)
+    missing = t("missing", nodes=", ".join(sorted(voters - running))) if voters - running else ""
+    cause = _toxiproxy(ask) or " ".join(filter(None, (partition(ask, name), missing)))
+    # The notice is always there, so that the buttons below it do not move.
+    notice = Notice(cause, tone, outlook) if cause else Notice(outlook, tone)
     return Card(
         name,
-        [figures, _timeline(ask, brokers), _nodes(ask, brokers, leader), _elections(ask, found)],
+        [
+            Figures(figures),
+            notice,
+            picture(ask, brokers, story),
+            _timeline(ask, brokers),
+            _nodes(ask, brokers, leader),
+        ],
     )
+
+
+def _heard_by(story: Story, node: str) -> set[str]:
+    """Return a node and the peers whose links to it are not known to have failed."""
+    failed = {*links.PARTED, links.AWAY}
+    working = (ends for ends, state in story.links.items() if state not in failed)
+    return {node, *(end for ends in working if node in ends for end in ends)}
+
+
+def _toxiproxy(ask: Ask) -> str:
+    state = ask.watch.drill_state
+    if state and state.is_adding_proxies:
+        return ask.t("adding_proxies")
+    return ask.t("toxiproxy_down") if state and state.toxiproxy == "down" else ""
+
+
+def _last_election(ask: Ask, story: Story) -> Figure:
+    t = ask.t
+    if not (found := story.elections()):
+        return Figure(t("last_election"), None, t("no_elections"))
+    at_ms, _, _, without_ms = found[0]
+    note = (
+        t("gap_unknown") if without_ms is None else t("without_leader", time=duration(without_ms))
+    )
+    return Figure(t("last_election"), time_of_day(at_ms), note)
 
 
 def _archive(ask: Ask, archive: ArchiveStatus) -> list[Figure]:
@@ -89,25 +136,6 @@ def _archive(ask: Ask, archive: ArchiveStatus) -> list[Figure]:
     ]  # fmt: skip
 
 
-def time_without_leader(election: Election) -> str | None:
-    """Return the time without a leader as text; "< N s" if the polls cannot measure it.
-
-    If a single poll falls into an election, the history shows a whole interval, however short the
-    election was.
-    """
-    if election.without_ms is None:
-        return None
-    for limit_s in (POLL_S, 2 * POLL_S):
-        if election.without_ms < limit_s * 1000:
-            return f"< {limit_s:g} s"
-    return duration(election.without_ms)
-
-
-def _without(ask: Ask, election: Election) -> str:
-    gap = time_without_leader(election)
-    return ask.t("without_leader", time=gap) if gap else ""
-
-
 def _nodes(ask: Ask, brokers: Sequence[Broker], leader: Broker | None) -> Table:
     t = ask.t
     end = leader.info.last_index if leader else 0
@@ -121,10 +149,12 @@ def _nodes(ask: Ask, brokers: Sequence[Broker], leader: Broker | None) -> Table:
                 Link(broker.node, url("/broker", address=broker.address)),
                 role_badge(ask, broker),
                 Code(broker.address),
-                broker.term,
+                broker.term or None,
                 *(index if index >= 0 else None for index in (last, committed, shared)),
-                max(0, end - (shared if shared >= 0 else last)) if leader else None,
-                drill_buttons(ask, broker.address),
+                max(0, end - (shared if shared >= 0 else last))
+                if leader and max(last, shared) >= 0
+                else None,
+                drill_buttons(ask, broker.address, network=False),
             ]
         )
     # Members that were down already when the dashboard started.
@@ -163,14 +193,8 @@ def _timeline(ask: Ask, brokers: Sequence[Broker]) -> Timeline:
             if end_ms > begin_ms
         ]
     load = growth_per_second(ask.watch.commits[brokers[0].group], begin_ms, now_ms)
-    return Timeline(ask.t("entries_per_second"), load, lanes, begin_ms, now_ms)
-
-
-def _elections(ask: Ask, found: Sequence[Election]) -> Table:
-    t = ask.t
-    rows = [
-        [moment(e.at_ms), e.node, e.term, time_without_leader(e)] for e in found[:_SHOWN_ELECTIONS]
-    ]
-    columns = [Column(t("time")), Column(t("new_leader")), Column(t("term"), right=True),
-               Column(t("gap"), right=True, hint=t("gap_hint"))]  # fmt: skip
-    return Table(columns, rows, Empty(t("no_elections")))
+    names: dict[Tone, str] = {
+        "good": "role_leader", "plain": "role_follower", "warn": "role_candidate", "bad": "away"
+    }  # fmt: skip
+    legend = {tone: ask.t(name) for tone, name in names.items()}
+    return Timeline(ask.t("entries_per_second"), load, lanes, begin_ms, now_ms, legend)

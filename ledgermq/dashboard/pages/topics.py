@@ -50,7 +50,7 @@ async def topics(ask: Ask) -> Page:
     )
     search = ask.search(t("search_topics"), {kind: t(f"topics_{kind}") for kind in _KINDS})
     table = Card(t(f"topics_{kind}"), [Table(columns, rows, empty), pager])
-    clusters = sorted({broker.cluster for broker in ask.watch.brokers.values()})
+    clusters = ask.watch.clusters()
     return Page(t("topics"), [search, table], [create_form(ask, clusters)] if ask.operates else [])
 
 

@@ -27,7 +27,7 @@ from ledgermq.remoting.acl.users import NORMAL, SUPER
 async def users(ask: Ask) -> Page:
     """Show the users of one cluster."""
     t = ask.t
-    clusters = sorted({broker.cluster for broker in ask.watch.brokers.values()})
+    clusters = ask.watch.clusters()
     cluster = ask.choice("kind", clusters)
     found = await ask.admin.users(cluster=cluster or None)
     shown, pager = ask.page_of("/users", ask.matching(found))

@@ -19,6 +19,7 @@ export function sendForms() {
 async function send(form) {
   const dialog = form.closest("dialog");
   const buttons = form.querySelectorAll("button");
+  const focused = document.activeElement;
   buttons.forEach((button) => (button.disabled = true));
   try {
     const answer = await fetch(form.action, { method: "POST", body: new URLSearchParams(new FormData(form)) });
@@ -34,6 +35,8 @@ async function send(form) {
     else toast(error.message);
   } finally {
     buttons.forEach((button) => (button.disabled = false));
+    // A disabled button loses the focus.
+    if (document.activeElement === document.body) focused.focus({ preventScroll: true });
   }
 }
 

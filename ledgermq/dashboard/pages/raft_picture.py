@@ -1,0 +1,121 @@
+"""The picture of a Raft group: its nodes and links, the ends of its logs, and its events."""
+
+import math
+from collections.abc import Mapping, Sequence
+
+from ledgermq.client.admin.elections import Election
+from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.dashboard import links
+from ledgermq.dashboard.formats import duration, time_of_day
+from ledgermq.dashboard.history import DOWN, LEADER, Broker
+from ledgermq.dashboard.log_ends import shown_indexes, term_at
+from ledgermq.dashboard.routes import Ask
+from ledgermq.dashboard.story import KEPT_EVENTS, Event, Story
+from ledgermq.dashboard.view import (
+    Badge,
+    DrawnLink,
+    DrawnLog,
+    DrawnNode,
+    Entry,
+    Picture,
+    Sentence,
+    Tone,
+)
+
+from .cluster import role_badge
+from .drill import drill_buttons
+
+# The room around the centre of a node, and the radii of the ellipse on which three nodes stand.
+_MARGIN = 110, 50
+_RADII = 162, 150
+_TONES: Mapping[str, Tone] = {
+    **dict.fromkeys(("elected", "elected_after", "healed"), "good"),
+    **dict.fromkeys(("ended", "paused", DOWN, *links.PARTED), "bad"),
+    **dict.fromkeys(("stepped_down", "no_leader", "dropped", "dropped_one", links.SLOW), "warn"),
+}
+
+
+def picture(ask: Ask, brokers: Sequence[Broker], story: Story) -> Picture:
+    """Draw the nodes that have responded, and those that only their peers name."""
+    known = {broker.node: broker for broker in brokers}
+    places = _places(sorted({*known, *(end for ends in story.links for end in ends)}))
+    logs = {node: known[node].info if node in known else BrokerStatus() for node in places}
+    indexes = shown_indexes(list(logs.values()))
+    return Picture(
+        max(x for x, _ in places.values()) + _MARGIN[0],
+        max(y for _, y in places.values()) + _MARGIN[1],
+        [_node(ask, node, known.get(node), place) for node, place in places.items()],
+        [_link(ask, ends, state, known, places) for ends, state in story.links.items()],
+        indexes,
+        [
+            DrawnLog(node, _entries(log, indexes), node not in known or known[node].role == DOWN)
+            for node, log in logs.items()
+        ],
+        _sentences(ask, story),
+    )
+
+
+def _places(nodes: Sequence[str]) -> dict[str, tuple[int, int]]:
+    """Put the nodes on an ellipse, the first at the top."""
+    scale = max(1, len(nodes) / 3.4)
+    angles = [math.tau * number / len(nodes) for number in range(len(nodes))]
+    xs = [-math.sin(angle) * _RADII[0] * scale for angle in angles]
+    ys = [-math.cos(angle) * _RADII[1] * scale for angle in angles]
+    left = min(*xs, -_RADII[0] * math.sin(math.tau / 3)) if len(nodes) > 2 else 0
+    return {
+        node: (round(x - left + _MARGIN[0]), round(y - min(ys) + _MARGIN[1]))
+        for node, x, y in zip(nodes, xs, ys, strict=True)
+    }
+
+
+def _node(ask: Ask, node: str, broker: Broker | None, place: tuple[int, int]) -> DrawnNode:
+    if broker is None:
+        return DrawnNode(node, *place, Badge(ask.t("role_down"), "bad"), 0, [])
+    buttons = drill_buttons(ask, broker.address)
+    return DrawnNode(node, *place, role_badge(ask, broker), broker.term, buttons)
+
+
+def _link(
+    ask: Ask,
+    ends: links.Ends,
+    state: str,
+    known: Mapping[str, Broker],
+    places: Mapping[str, tuple[int, int]],
+) -> DrawnLink:
+    addresses = [known[end].address for end in ends if end in known]
+    drill = ask.watch.drill_state
+    delay_ms = drill.delays_ms.get(frozenset(addresses)) if drill else None
+    label = ask.t(f"link_{state}") if state in links.PARTED else ""
+    begin, end = sorted(ends, key=lambda node: node not in known or known[node].role != LEADER)
+    return DrawnLink(
+        " \N{EN DASH} ".join(ends),
+        places[begin],
+        places[end],
+        state,
+        label or (f"+{delay_ms:,} ms" if delay_ms else ""),
+        drill_buttons(ask, *addresses) if len(addresses) == len(ends) else [],
+    )
+
+
+def _entries(log: BrokerStatus, indexes: Sequence[int | None]) -> list[Entry | None]:
+    return [
+        None
+        if index is None or index > log.last_index
+        else Entry(index, term_at(log, index), index <= log.commit_index)
+        for index in indexes
+    ]
+
+
+def _sentences(ask: Ask, story: Story) -> list[Sentence]:
+    """Return the last events, the newest first."""
+    events = sorted([*story.events, *map(_elected, story.elections())], key=lambda e: e.at_ms)
+    return [
+        Sentence(time_of_day(at_ms), ask.t(f"event_{name}", **values), _TONES.get(name, "plain"))
+        for at_ms, name, values in reversed(events[-KEPT_EVENTS:])
+    ]
+
+
+def _elected(election: Election) -> Event:
+    at_ms, node, term, without_ms = election
+    name = "elected" if without_ms is None else "elected_after"
+    return Event(at_ms, name, {"node": node, "term": term, "time": duration(without_ms or 0)})

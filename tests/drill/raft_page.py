@@ -1,0 +1,78 @@
+"""The dashboard's Raft page on a new local cluster, as a user sees and clicks it."""
+
+import re
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from playwright.sync_api import Locator, Page, expect
+
+from ledgermq.local import Cluster, on_free_ports
+from tests.support.browser import browser_page, running_dashboard
+from tests.support.toxiproxy import path_with_toxiproxy
+
+NODES = ("n0", "n1", "n2")
+
+
+@dataclass(frozen=True)
+class RaftPage:
+    page: Page
+    name_server: str
+
+    def node(self, name: str) -> Locator:
+        return self.page.get_by_role("group", name=name, exact=True)
+
+    def link(self, *ends: str) -> Locator:
+        return self.page.get_by_role("group", name=" \N{EN DASH} ".join(sorted(ends)))
+
+    def button(self, name: str, within: Locator | None = None) -> Locator:
+        return (within or self.page).get_by_role("button", name=name, exact=True)
+
+    def figure(self, label: str) -> Locator:
+        return self.page.locator(f"dt:text-is('{label}') + dd")
+
+    def events(self, pattern: str) -> Locator:
+        return self.page.locator(".events li").filter(has_text=re.compile(pattern))
+
+    @property
+    def notice(self) -> Locator:
+        return self.page.locator(".card .notice")
+
+    def leader(self, but: str = "") -> str:
+        """Wait for a leader, and return its name."""
+        wanted = re.compile(rf"^\s*(?!{but or '-'})n\d\s*$")
+        while not wanted.match(name := self.figure("Leader").inner_text()):
+            expect(self.figure("Leader")).to_have_text(wanted)
+        return name.strip()
+
+    def settle(self) -> str:
+        """Wait until all nodes work together, and return the leader."""
+        expect(self.page.locator(".card .notice.good")).to_be_visible()
+        return self.leader()
+
+    def count(self, label: str) -> int:
+        return int(self.figure(label).inner_text().replace(",", ""))
+
+    def wait_for_sends(self) -> None:
+        """Wait until the load has further messages acknowledged."""
+        acknowledged = self.figure("Acknowledged")
+        expect(acknowledged).not_to_have_text(acknowledged.inner_text())
+
+
+@contextmanager
+def raft_page(folder: Path) -> Iterator[RaftPage]:
+    """Start a cluster without proxies, its dashboard and a browser, whose console stays clean."""
+    settings, problems = on_free_ports(folder / "cluster"), list[str]()
+    try:
+        with (
+            Cluster(settings) as cluster,
+            running_dashboard(cluster, folder, PATH=path_with_toxiproxy(folder)) as url,
+            browser_page(problems) as page,
+        ):
+            page.goto(f"{url}/raft")
+            yield RaftPage(page, settings.name_server)
+    finally:
+        with closing(Cluster(settings.stored())) as with_proxies:
+            with_proxies.stop()
+    assert problems == []

@@ -1,0 +1,114 @@
+"""The drills by clicks on the dashboard's Raft page, beside its load."""
+
+import re
+import time
+from collections.abc import Iterator
+from itertools import combinations, pairwise
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect
+
+from ledgermq import sync
+
+from .raft_page import NODES, RaftPage, raft_page
+
+pytestmark = [pytest.mark.slow, pytest.mark.browser]
+
+
+@pytest.fixture
+def raft(tmp_path: Path) -> Iterator[RaftPage]:
+    """The page with its load running; afterwards no message may be lost."""
+    with raft_page(tmp_path) as raft:
+        raft.button("Start load").click()
+        raft.wait_for_sends()
+        try:
+            yield raft
+            raft.settle()
+            raft.wait_for_sends()
+            raft.button("Stop load").click()
+            expect(raft.page.get_by_text("The load has ended.")).to_be_visible()
+        finally:
+            raft.page.screenshot(path=tmp_path / "end.png", full_page=True)
+        assert raft.count("Received") == raft.count("Acknowledged") > 0
+        assert raft.count("Lost") == 0
+
+
+def add_proxies(raft: RaftPage) -> str:
+    """Cause and heal a first network fault, which restarts the brokers; return the leader."""
+    raft.button("Slow", raft.link("n0", "n1")).click()
+    expect(raft.link("n0", "n1")).to_contain_text("+400 ms")
+    raft.button("Heal").click()
+    expect(raft.link("n0", "n1")).not_to_contain_text("+400 ms")
+    return raft.settle()
+
+
+@pytest.mark.smoke
+def test_kill_partition_heal_and_latency(raft: RaftPage, tmp_path: Path) -> None:
+    killed = raft.settle()
+    raft.button("Kill", raft.node(killed)).click()
+    expect(raft.events(f"{raft.leader(but=killed)} was elected.*without a leader")).to_be_visible()
+    expect(raft.figure("Nodes in touch")).to_have_text("2 / 3")
+    raft.page.screenshot(path=tmp_path / "killed.png")
+    raft.button("Start", raft.node(killed)).click()
+    raft.settle()
+
+    isolated = add_proxies(raft)
+    raft.button("Isolate", raft.node(isolated)).click()
+    expect(raft.notice).to_contain_text(f"Partition in RaftNode00: {isolated} is cut off from")
+    raft.leader(but=isolated)
+    log = raft.page.get_by_role("group", name=f"Log of {isolated}")
+    expect(log.get_by_title("not committed").first).to_be_visible()
+    raft.wait_for_sends()
+    raft.page.screenshot(path=tmp_path / "isolated.png")
+    raft.button("Heal").click()
+    expect(raft.events(rf"{isolated} dropped \d+ entr.* never acknowledged").first).to_be_visible()
+
+
+def test_no_majority_by_keyboard_in_both_languages(raft: RaftPage, tmp_path: Path) -> None:
+    page = raft.page
+    add_proxies(raft)
+    for ends in combinations(NODES, 2):
+        raft.button("Cut", raft.link(*ends)).press("Enter")
+        expect(raft.link(*ends).locator("b")).to_have_text("Cut")
+    expect(raft.notice).to_contain_text("Without a majority, no leader can be elected.")
+    expect(raft.figure("Nodes in touch")).to_have_text("1 / 3")
+    page.screenshot(path=tmp_path / "all-links-cut.png")
+    page.keyboard.press("t")
+    page.get_by_role("button", name="中文").click()
+    expect(raft.notice).to_contain_text("网络分区")
+    page.screenshot(path=tmp_path / "dark-chinese.png")
+    page.get_by_role("button", name="English").click()
+    raft.button("Heal").press("Enter")
+    raft.settle()
+
+    # The button that undoes a fault takes the place and the focus of the one that has caused it.
+    raft.button("Kill", raft.node("n1")).focus()
+    page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
+    expect(raft.node("n1")).to_contain_text("Paused")
+    expect(raft.button("Resume", raft.node("n1"))).to_be_focused()
+    page.keyboard.press("Enter")
+    expect(raft.events("n1 is paused")).to_be_visible()
+    expect(raft.node("n1")).not_to_contain_text("Paused")
+
+
+@pytest.mark.parametrize("fault", ["Kill", "Pause", "Isolate"])
+def test_the_time_without_a_leader_is_that_of_a_sender(raft: RaftPage, fault: str) -> None:
+    leader = add_proxies(raft) if fault == "Isolate" else raft.settle()
+    with sync.Producer("shop", raft.name_server, timeout=20) as producer:
+        producer.send("Orders", "first")
+        # The click follows a little later, while this thread sends.
+        raft.button(fault, raft.node(leader)).evaluate("b => { setTimeout(() => b.click(), 300) }")
+        times = [time.monotonic()]
+        while times[-1] < times[0] + 4:
+            producer.send("Orders", "next")
+            times.append(time.monotonic())
+            time.sleep(0.01)
+    real_s = max(after - before for before, after in pairwise(times))
+    raft.leader(but=leader)
+    shown = raft.events("was elected").first.inner_text()
+    [(number, unit)] = re.findall(r"([\d.]+) (m?s) without a leader", shown)
+    print(f"{fault}: the sender waited {real_s:.2f} s; {shown}")
+    assert float(number) / (1000 if unit == "ms" else 1) == pytest.approx(real_s, abs=0.3)
+    (raft.button("Start", raft.node(leader)) if fault == "Kill" else raft.button("Heal")).click()
