@@ -9,7 +9,6 @@ import click
 from ledgermq.local.cluster import FIRST_GROUP, Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.cluster.obstacles import listed
-from ledgermq.local.cluster.state import look
 from ledgermq.local.cluster.typed import next_command
 from ledgermq.local.errors import NotRunningError, TrialError, WrongArgumentError
 from ledgermq.local.faults import network, signals, targets
@@ -119,8 +118,8 @@ def pause(name: str, group: str) -> None:
         signals.pause(cluster, [node])
         return f"Paused {_described(node, name)}."
 
-    watched(cluster, [node], cause)
-    click.echo(resume)
+    if watched(cluster, [node], cause):
+        click.echo(resume)
 
 
 def require_running(cluster: Cluster, node: Node) -> None:
@@ -144,11 +143,10 @@ def partition(names: tuple[str, ...], group: str) -> None:
         network.cut(cluster, new)
         return f"Cut {victims} off from {others}."
 
-    if new:
-        watched(cluster, nodes, cause)
-    else:
+    if not new:
         click.echo(f"The links from {victims} to {others} are cut already.")
-    _tell_heal(cluster)
+    if not new or watched(cluster, nodes, cause):
+        _tell_heal(cluster)
 
 
 @click.command()
@@ -157,7 +155,9 @@ def partition(names: tuple[str, ...], group: str) -> None:
 def latency(words: tuple[str, ...], group: str) -> None:
     """Delay the links of a broker, or those between two, in each direction; such as 400ms."""
     if len(words) not in {2, 3}:
-        raise WrongArgumentError("Name one or two brokers and a delay, such as: latency n0 n1 400ms")
+        raise WrongArgumentError(
+            "Name one or two brokers and a delay, such as: latency n0 n1 400ms"
+        )
     ms = _delay_ms(words[-1])
     cluster, nodes = _linked(words[:-1], group, is_pair=len(words) == 3)
     pairs = network.pair_of(*nodes) if len(nodes) == 2 else network.around(cluster, nodes)
@@ -169,8 +169,7 @@ def latency(words: tuple[str, ...], group: str) -> None:
             return f"Ended the delay from {victim} to {others}."
         return f"Delayed the links from {victim} to {others} by {ms:,} ms in each direction."
 
-    watched(cluster, nodes, cause, tells_latency=True)
-    if ms:
+    if watched(cluster, nodes, cause, tells_latency=True) and ms:
         _tell_heal(cluster)
 
 
@@ -185,7 +184,9 @@ def _delay_ms(text: str) -> int:
     )
 
 
-def _linked(names: Sequence[str], group: str, *, is_pair: bool = False) -> tuple[Cluster, list[Node]]:
+def _linked(
+    names: Sequence[str], group: str, *, is_pair: bool = False
+) -> tuple[Cluster, list[Node]]:
     """Return the cluster with proxies, and the named brokers; a wrong name restarts nothing."""
     cluster = cluster_with(group)
     named = [targets.named(cluster, name, group) for name in names if name not in targets.ROLES]

@@ -54,7 +54,11 @@ def status(*, watch: bool, as_json: bool) -> None:
 
 def print_status(cluster: Cluster, *, as_json: bool = False, clears: bool = False) -> bool:
     """Print the table, and why a group has no majority; return whether all processes run."""
-    state = look(cluster)
+    # Leaders are asked last, or under load their followers would seem to be ahead of them.
+    first = look(cluster)
+    leaders = [leader.node for group in cluster.groups if (leader := first.leader(group))]
+    responding = [each.node for each in first.nodes.values() if each.status]
+    state = look(cluster, sorted(responding, key=leaders.__contains__))
     rows = rows_of(cluster, state)
     if clears:
         click.clear()
@@ -70,7 +74,9 @@ def print_status(cluster: Cluster, *, as_json: bool = False, clears: bool = Fals
 
 def rows_of(cluster: Cluster, state: State) -> list[Row]:
     """Return a row for each node, also for a dead one."""
-    is_asked = [each.works and each.node.group and not _is_member(each) for each in state.nodes.values()]
+    is_asked = [
+        each.works and each.node.group and not _is_member(each) for each in state.nodes.values()
+    ]
     ids = cluster.broker_ids() if any(is_asked) else {}
     rows = []
     for each in state.nodes.values():
@@ -119,9 +125,8 @@ def _faults(state: State, each: NodeState) -> list[str]:
         found.append("no links without toxiproxy")
     if others := cuts_of(state, each.name):
         found.append(f"cut off from {', '.join(others)}")
-    for other in state.nodes:
-        if ms := state.delays_ms.get(frozenset((each.name, other))):
-            found.append(f"{ms} ms to {other}")
+    delays_ms = {name: state.delays_ms.get(frozenset((each.name, name))) for name in state.nodes}
+    found += [f"{ms} ms to {name}" for name, ms in delays_ms.items() if ms]
     return [*found, *state.users_toxics.get(each.name, ())]
 
 
