@@ -31,6 +31,13 @@ def time_of_day(at_ms: int) -> str:
     return moment(at_ms).removeprefix(f"{datetime.now().astimezone():%Y-%m-%d} ")
 
 
+def seconds(span_ms: int) -> str:
+    """Like `duration`, for a time that is known only to a tenth of a second."""
+    if span_ms < 100:
+        return "< 0.1 s"
+    return f"{span_ms / 1000:.1f} s" if span_ms < 1000 else duration(span_ms)
+
+
 def duration(span_ms: float) -> str:
     """Format "450 ms", "1.5 s", "12 min", "5 h" or "2 d"."""
     if span_ms < 1000:

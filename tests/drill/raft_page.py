@@ -3,14 +3,14 @@
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from playwright.sync_api import Locator, Page, expect
 
 from ledgermq.local import Cluster, on_free_ports
 from tests.support.browser import browser_page, running_dashboard
-from tests.support.toxiproxy import path_with_toxiproxy
+from tests.support.toxiproxy import path_with_toxiproxy, toxiproxy
 
 NODES = ("n0", "n1", "n2")
 
@@ -61,9 +61,10 @@ class RaftPage:
 
 
 @contextmanager
-def raft_page(folder: Path) -> Iterator[RaftPage]:
-    """Start a cluster without proxies, its dashboard and a browser, whose console stays clean."""
+def raft_page(folder: Path, *, is_proxied: bool = True) -> Iterator[RaftPage]:
+    """Start a cluster, its dashboard and a browser, whose console stays clean."""
     settings, problems = on_free_ports(folder / "cluster"), list[str]()
+    settings = replace(settings, toxiproxy=toxiproxy() if is_proxied else None)
     try:
         with (
             Cluster(settings) as cluster,

@@ -17,9 +17,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.browser]
 
 
 @pytest.fixture
-def raft(tmp_path: Path) -> Iterator[RaftPage]:
+def raft(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RaftPage]:
     """The page with its load running; afterwards no message may be lost."""
-    with raft_page(tmp_path) as raft:
+    with raft_page(tmp_path, is_proxied=getattr(request, "param", True)) as raft:
         raft.button("Start load").click()
         raft.wait_for_sends()
         try:
@@ -34,15 +34,6 @@ def raft(tmp_path: Path) -> Iterator[RaftPage]:
         assert raft.count("Lost") == 0
 
 
-def add_proxies(raft: RaftPage) -> str:
-    """Cause and heal a first network fault, which restarts the brokers; return the leader."""
-    raft.button("Slow", raft.link("n0", "n1")).click()
-    expect(raft.link("n0", "n1")).to_contain_text("+400 ms")
-    raft.button("Heal").click()
-    expect(raft.link("n0", "n1")).not_to_contain_text("+400 ms")
-    return raft.settle()
-
-
 @pytest.mark.smoke
 def test_kill_partition_heal_and_latency(raft: RaftPage, tmp_path: Path) -> None:
     killed = raft.settle()
@@ -51,9 +42,8 @@ def test_kill_partition_heal_and_latency(raft: RaftPage, tmp_path: Path) -> None
     expect(raft.figure("Nodes in touch")).to_have_text("2 / 3")
     raft.page.screenshot(path=tmp_path / "killed.png")
     raft.button("Start", raft.node(killed)).click()
-    raft.settle()
 
-    isolated = add_proxies(raft)
+    isolated = raft.settle()
     raft.button("Isolate", raft.node(isolated)).click()
     expect(raft.notice).to_contain_text(f"Partition in RaftNode00: {isolated} is cut off from")
     raft.leader(but=isolated)
@@ -64,10 +54,17 @@ def test_kill_partition_heal_and_latency(raft: RaftPage, tmp_path: Path) -> None
     raft.button("Heal").click()
     expect(raft.events(rf"{isolated} dropped \d+ entr.* never acknowledged").first).to_be_visible()
 
+    raft.button("Slow", raft.link(isolated, leader := raft.settle())).click()
+    expect(raft.link(isolated, leader)).to_contain_text("+400 ms")
+    raft.page.screenshot(path=tmp_path / "slowed.png")
+    raft.button("Heal").click()
+    expect(raft.link(isolated, leader)).not_to_contain_text("+400 ms")
 
+
+@pytest.mark.parametrize("raft", [False], ids=["the first cut adds proxies"], indirect=True)
 def test_no_majority_by_keyboard_in_both_languages(raft: RaftPage, tmp_path: Path) -> None:
     page = raft.page
-    add_proxies(raft)
+    raft.settle()
     for ends in combinations(NODES, 2):
         raft.button("Cut", raft.link(*ends)).press("Enter")
         expect(raft.link(*ends).locator("b")).to_have_text("Cut")
@@ -95,7 +92,7 @@ def test_no_majority_by_keyboard_in_both_languages(raft: RaftPage, tmp_path: Pat
 
 @pytest.mark.parametrize("fault", ["Kill", "Pause", "Isolate"])
 def test_the_time_without_a_leader_is_that_of_a_sender(raft: RaftPage, fault: str) -> None:
-    leader = add_proxies(raft) if fault == "Isolate" else raft.settle()
+    leader = raft.settle()
     with sync.Producer("shop", raft.name_server, timeout=20) as producer:
         producer.send("Orders", "first")
         # The click follows a little later, while this thread sends.

@@ -44,6 +44,7 @@ _ALONE = {
     "tests/interop/relay/test_drill.py",
     "tests/interop/test_java_failover.py",
     "tests/chaos/test_silent_hosts.py",
+    "tests/drill/test_raft_page.py",
 }
 # Files that would take over ten minutes -> the number of soak jobs that share their tests.
 _SPLIT = {

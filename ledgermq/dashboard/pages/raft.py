@@ -7,7 +7,7 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.status import ArchiveStatus
 from ledgermq.dashboard import links
 from ledgermq.dashboard.charts import growth_per_second
-from ledgermq.dashboard.formats import duration, moment, size, time_of_day
+from ledgermq.dashboard.formats import duration, moment, seconds, size, time_of_day
 from ledgermq.dashboard.history import DOWN, Broker, leader_of, voters_of
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.story import Story
@@ -117,9 +117,7 @@ def _last_election(ask: Ask, story: Story) -> Figure:
     if not (found := story.elections()):
         return Figure(t("last_election"), None, t("no_elections"))
     at_ms, _, _, without_ms = found[0]
-    note = (
-        t("gap_unknown") if without_ms is None else t("without_leader", time=duration(without_ms))
-    )
+    note = t("gap_unknown") if without_ms is None else t("without_leader", time=seconds(without_ms))
     return Figure(t("last_election"), time_of_day(at_ms), note)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from ledgermq.client.admin.elections import Election
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.dashboard import links
-from ledgermq.dashboard.formats import duration, time_of_day
+from ledgermq.dashboard.formats import seconds, time_of_day
 from ledgermq.dashboard.history import DOWN, LEADER, Broker
 from ledgermq.dashboard.log_ends import shown_indexes, term_at
 from ledgermq.dashboard.routes import Ask
@@ -26,8 +26,8 @@ from .cluster import role_badge
 from .drill import drill_buttons
 
 # The room around the centre of a node, and the radii of the ellipse on which three nodes stand.
-_MARGIN = 110, 50
-_RADII = 162, 150
+_MARGIN = 76, 56
+_RADII = 196, 142
 _TONES: Mapping[str, Tone] = {
     **dict.fromkeys(("elected", "elected_after", "healed"), "good"),
     **dict.fromkeys(("ended", "paused", DOWN, *links.PARTED), "bad"),
@@ -57,13 +57,12 @@ def picture(ask: Ask, brokers: Sequence[Broker], story: Story) -> Picture:
 
 def _places(nodes: Sequence[str]) -> dict[str, tuple[int, int]]:
     """Put the nodes on an ellipse, the first at the top."""
-    scale = max(1, len(nodes) / 3.4)
+    scale = max(1, len(nodes) / 3.8)
     angles = [math.tau * number / len(nodes) for number in range(len(nodes))]
     xs = [-math.sin(angle) * _RADII[0] * scale for angle in angles]
     ys = [-math.cos(angle) * _RADII[1] * scale for angle in angles]
-    left = min(*xs, -_RADII[0] * math.sin(math.tau / 3)) if len(nodes) > 2 else 0
     return {
-        node: (round(x - left + _MARGIN[0]), round(y - min(ys) + _MARGIN[1]))
+        node: (round(x - min(xs) + _MARGIN[0]), round(y - min(ys) + _MARGIN[1]))
         for node, x, y in zip(nodes, xs, ys, strict=True)
     }
 
@@ -118,4 +117,4 @@ def _sentences(ask: Ask, story: Story) -> list[Sentence]:
 def _elected(election: Election) -> Event:
     at_ms, node, term, without_ms = election
     name = "elected" if without_ms is None else "elected_after"
-    return Event(at_ms, name, {"node": node, "term": term, "time": duration(without_ms or 0)})
+    return Event(at_ms, name, {"node": node, "term": term, "time": seconds(without_ms or 0)})

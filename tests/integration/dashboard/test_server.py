@@ -23,6 +23,7 @@ from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import AdminError
 from ledgermq.client.producer.producer import Producer
 from ledgermq.client.producer.transaction_producer import TransactionProducer
+from ledgermq.dashboard.drill import DrillNode, DrillState
 from ledgermq.dashboard.reading import ReadingSession
 from ledgermq.dashboard.routes import PAGES
 from ledgermq.dashboard.server import Dashboard, Settings
@@ -490,3 +491,48 @@ def test_users_file(tmp_path: Path) -> None:
     assert not users.knows("otto", "")
     assert "longer" not in users.path.read_text()
     assert users.path.stat().st_mode & 0o777 == 0o600
+
+
+class NotedDrill:
+    """A local cluster with a dead node, which no name server lists."""
+
+    def __init__(self) -> None:
+        self.dead, self.other = (f"127.0.0.1:{port}" for port in free_ports(2))
+        self.done: list[tuple[str, ...]] = []
+
+    async def state(self) -> DrillState:
+        nodes = {self.dead: DrillNode("RaftNode00", "n1", "ended")}
+        return DrillState(nodes | {self.other: DrillNode("Other", "n0", "ended")})
+
+    async def do(self, what: str, address: str = "", other: str = "") -> None:
+        self.done.append((what, address, other))
+
+
+async def test_only_possible_drills_of_a_local_cluster_are_done(
+    where: str, browser: aiohttp.ClientSession
+) -> None:
+    drill = NotedDrill()
+    dead = drill.dead
+    async with Dashboard(Settings(where, port=0), drill) as local:
+        page = await page_with(browser, f"{local.url}/raft", 'name="what" value="start"')
+        assert MARKUP not in page
+        assert "Other" not in page
+        token = re.findall(TOKEN, page)[0]
+        for form, status in (
+            ({"what": "start", "address": dead}, 200),
+            ({"what": "heal"}, 200),
+            ({"what": "heal", "token": "wrong"}, 403),
+            ({"what": "kill", "address": dead}, 409),
+            ({"what": "kill"}, 409),
+            ({"what": "start", "address": where}, 409),
+            ({"what": "cut", "address": dead, "other": dead}, 409),
+            ({"what": "cut", "address": dead, "other": drill.other}, 409),
+            ({"what": "stop_load"}, 409),
+        ):
+            async with browser.post(f"{local.url}/raft/drill", data={"token": token} | form) as got:
+                assert got.status == status, form
+    assert drill.done == [("start", dead, ""), ("heal", "", "")]
+
+    async with Dashboard(Settings(where, port=0)) as remote:
+        page = await page_with(browser, f"{remote.url}/raft", "The end of each log")
+        assert "/raft/drill" not in page

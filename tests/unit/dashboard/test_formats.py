@@ -7,11 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.dashboard import charts
-from ledgermq.dashboard.formats import duration, moment, rate, size
-from ledgermq.dashboard.history import Election
+from ledgermq.dashboard.formats import duration, moment, rate, seconds, size
+from ledgermq.dashboard.history import Broker
 from ledgermq.dashboard.pages.cluster import _day
-from ledgermq.dashboard.pages.raft import time_without_leader
 from ledgermq.dashboard.texts import LANGUAGES, catalogue, preferred, translator
 
 FOLDER = Path(__file__).resolve().parents[3] / "ledgermq" / "dashboard"
@@ -80,7 +81,7 @@ def test_each_text_has_the_same_values_in_both_languages() -> None:
 def test_each_text_is_used_and_exists() -> None:
     files = [*FOLDER.rglob("*.py"), *FOLDER.rglob("*.html")]
     sources = "".join(file.read_text() for file in files)
-    called = set(re.findall(r"""\bt\(["'](\w+)["']""", sources))
+    called = set(re.findall(r"""\bt\(["'](\w+)["'](?! ~)""", sources))
     assert called <= set(catalogue())
     # Names that are put together: f"role_{broker.role}".
     beginnings = tuple(set(re.findall(r"""\bt\(f["'](\w+)\{""", sources)))
@@ -98,14 +99,18 @@ def test_the_browsers_language() -> None:
     assert set(LANGUAGES) == {"en", "zh"}
 
 
-@pytest.mark.parametrize(
-    ("seen_ms", "text"), [(3, "< 0.5 s"), (512, "< 1 s"), (1540, duration(1540))]
-)
-def test_a_short_election_shows_no_exact_time(seen_ms: int, text: str) -> None:
-    assert time_without_leader(Election(0, "RaftNode00", "n0", 2, seen_ms)) == text
+@pytest.mark.parametrize(("span_ms", "text"), [(3, "< 0.1 s"), (512, "0.5 s"), (1540, "1.5 s")])
+def test_a_time_without_a_leader_has_tenths(span_ms: int, text: str) -> None:
+    assert seconds(span_ms) == text
 
 
-def test_the_total_of_a_day_says_that_a_restart_resets_it() -> None:
-    ask = SimpleNamespace(t=translator("en"))
-    figure = _day(ask, [SimpleNamespace(today=97, yesterday=5)], "stored_today")
-    assert "since each broker started; yesterday 5" in repr(figure)
+def test_the_total_of_a_day_survives_a_restart() -> None:
+    broker = Broker("c", "g", 0, "127.0.0.1:1")
+    for boot_ms, count in ((1, 90), (1, 97), (2, 3)):
+        table = {
+            "bootTimestamp": boot_ms,
+            "msgPutTotalTodayMorning": 0,
+            "msgPutTotalTodayNow": count,
+        }
+        broker.record(BrokerStatus({key: str(value) for key, value in table.items()}), wall_ms())
+    assert _day(SimpleNamespace(t=translator("en")), [broker], "stored").value == 100

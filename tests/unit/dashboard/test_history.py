@@ -1,4 +1,4 @@
-"""The roles of a broker over time, and the elections that follow from them."""
+"""The roles of a broker over time, and the members of its group."""
 
 import pytest
 
@@ -6,7 +6,6 @@ from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.dashboard.history import (
     KEPT_MS,
     Broker,
-    elections,
     has_left,
     has_slow_leader,
     leader_of,
@@ -58,7 +57,7 @@ def test_members_are_those_of_the_leader(
     listed = {"dLegerMatchIndexes": matches, "dLegerLearners": learners}
     leader.record(info("n0", "LEADER", 1, **listed), 1000)
     other.record(info("n1", "FOLLOWER", 1), 1000)
-    assert voters_of([leader, other]) == {"n0", "n1"}  # before the first look at the leader
+    assert voters_of([leader, other]) == {"n0", "n1", "n2"}  # before the first look at the leader
     assert leader_of([leader, other]) is leader
     other.leader = leader.info
     other.look(1001)
@@ -86,18 +85,6 @@ def test_standalone_brokers_are_masters_and_slaves() -> None:
         broker.record(BrokerStatus(), 1000)
         assert broker.role == role
         assert broker.node == f"g:{broker_id}"
-
-
-def test_an_election_is_seen_with_the_time_without_a_leader() -> None:
-    old, new = node("n0", 1), node("n1", 2)
-    old.record(info("n0", "LEADER", 1), 1000)
-    new.record(info("n1", "FOLLOWER", 1), 1000)
-    assert elections([old, new]) == []  # it began before the dashboard
-    old.problem = "connection refused"
-    old.look(2000)
-    new.record(info("n1", "LEADER", 2), 3200)
-    [election] = elections([old, new])
-    assert tuple(election) == (3200, "g", "n1", 2, 1200)
 
 
 @pytest.mark.parametrize(
