@@ -64,8 +64,8 @@ class DrillState:
 class Drill(Protocol):
     """Breaks and repairs a cluster on this machine, so that people see a failover."""
 
-    async def state(self) -> DrillState:
-        """Return the present faults."""
+    async def state(self) -> DrillState | None:
+        """Return the present faults; None while no process of the cluster runs."""
         ...
 
     async def do(self, what: str, address: str = "", other: str = "") -> None:

@@ -18,7 +18,7 @@ NODES = ("n0", "n1", "n2")
 @dataclass(frozen=True)
 class RaftPage:
     page: Page
-    name_server: str
+    cluster: Cluster
 
     def node(self, name: str) -> Locator:
         return self.page.get_by_role("group", name=name, exact=True)
@@ -72,7 +72,7 @@ def raft_page(folder: Path, *, is_proxied: bool = True) -> Iterator[RaftPage]:
             browser_page(problems) as page,
         ):
             page.goto(f"{url}/raft")
-            yield RaftPage(page, settings.name_server)
+            yield RaftPage(page, cluster)
     finally:
         with closing(Cluster(settings.stored())) as with_proxies:
             with_proxies.stop()

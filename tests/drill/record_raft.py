@@ -16,7 +16,7 @@ from .raft_page import RaftPage, raft_page
 
 FRAMES_PER_S = 2
 # From the toolbar to the legend, without the menu.
-CLIP = {"x": 232, "y": 86, "width": 1032, "height": 676}
+CLIP = {"x": 232, "y": 86, "width": 1032, "height": 662}
 _PALETTE = "split[a][b];[a]palettegen=max_colors=128[p];[b][p]paletteuse=dither=none"
 
 

@@ -10,6 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from ledgermq import sync
+from tests.support.browser import running_dashboard
 
 from .raft_page import NODES, RaftPage, raft_page
 
@@ -90,10 +91,32 @@ def test_no_majority_by_keyboard_in_both_languages(raft: RaftPage, tmp_path: Pat
     expect(raft.node("n1")).not_to_contain_text("Paused")
 
 
+def test_a_foreign_cluster_gets_the_picture_without_buttons(raft: RaftPage, tmp_path: Path) -> None:
+    """It has the ports that a cluster in the dashboard's own store would have."""
+    settings, own_url = raft.cluster.settings, raft.page.url
+    raft.button("Isolate", raft.node(isolated := raft.settle())).click()
+    raft.leader(but=isolated)
+    with running_dashboard(
+        raft.cluster,
+        tmp_path,
+        STORE_ROOT=str(tmp_path / "empty"),
+        NAMESRV_PORT=str(settings.namesrv_port),
+        BROKER_PORT=str(settings.broker_port),
+    ) as url:
+        raft.page.goto(f"{url}/raft")
+        expect(raft.notice).to_contain_text(f"Partition in RaftNode00: {isolated} is cut off from")
+        expect(raft.figure("Nodes in touch")).to_have_text("2 / 3")
+        expect(raft.events("was elected.*without a leader")).to_be_visible()
+        expect(raft.page.locator("form[action='/raft/drill']")).to_have_count(0)
+        raft.page.screenshot(path=tmp_path / "foreign.png")
+        raft.page.goto(own_url)
+    raft.button("Heal").click()
+
+
 @pytest.mark.parametrize("fault", ["Kill", "Pause", "Isolate"])
 def test_the_time_without_a_leader_is_that_of_a_sender(raft: RaftPage, fault: str) -> None:
     leader = raft.settle()
-    with sync.Producer("shop", raft.name_server, timeout=20) as producer:
+    with sync.Producer("shop", raft.cluster.settings.name_server, timeout=20) as producer:
         producer.send("Orders", "first")
         # The click follows a little later, while this thread sends.
         raft.button(fault, raft.node(leader)).evaluate("b => { setTimeout(() => b.click(), 300) }")

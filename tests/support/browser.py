@@ -49,11 +49,11 @@ def browser_page(problems: list[str]) -> Iterator[Page]:
 @contextmanager
 def running_dashboard(cluster: Cluster, folder: Path, **variables: str) -> Iterator[str]:
     """Run `ledgermq dashboard` for a local cluster, and yield the address that it prints."""
-    env = os.environ | variables
-    env |= {
+    env = os.environ | {
         "STORE_ROOT": str(cluster.settings.folder),
         "ROCKETMQ_LOG_HOME": str(folder),
         "NAMESRV_ADDR": "",
+        **variables,
     }
     command = [sys.executable, "-P", "-m", "ledgermq", "dashboard", "--port", "0"]
     with subprocess.Popen(

@@ -167,7 +167,7 @@ def _nodes(ask: Ask, brokers: Sequence[Broker], leader: Broker | None) -> Table:
         Column(t("commit_index"), right=True, hint=t("commit_index_hint")),
         Column(t("match_index"), right=True, hint=t("match_index_hint")),
         Column(t("behind"), right=True, hint=t("behind_hint")),
-        Column(t("try_it") if ask.drill else "", hint=t("try_hint") if ask.drill else ""),
+        Column(t("try_it"), hint=t("try_hint")) if ask.watch.drill_state else Column(""),
     ]
     return Table(columns, rows)
 

@@ -39,12 +39,15 @@ class ClusterDrill(Drill):
         return Cluster(self._settings.stored())
 
     @override
-    async def state(self) -> DrillState:
+    async def state(self) -> DrillState | None:
         return await asyncio.to_thread(self._state)
 
-    def _state(self) -> DrillState:
+    def _state(self) -> DrillState | None:
         cluster = self._cluster()
         state, addresses = look(cluster, ()), cluster.addresses
+        # Another cluster may have these ports, as through a tunnel or in a container.
+        if all(each.pid is None for each in state.nodes.values()):
+            return None
         nodes = {}
         for node in cluster.brokers:
             each = state.nodes[node.name]
