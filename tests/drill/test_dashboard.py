@@ -15,7 +15,7 @@ from playwright.sync_api import Page, expect
 from ledgermq import Message, Reject, Rule, sync
 from ledgermq.local import Cluster, on_free_ports
 from tests.support import wait_until
-from tests.support.browser import browser_page, running_dashboard, save_picture
+from tests.support.browser import browser_page, running_dashboard
 
 pytestmark = [pytest.mark.slow, pytest.mark.browser]
 
@@ -275,7 +275,7 @@ def test_consumer_groups_by_clicks(page: Page) -> None:
     expect(toast).to_contain_text("stock is changed")
 
 
-def test_a_failover_by_clicks(page: Page, cluster: Cluster, tmp_path: Path) -> None:
+def test_a_failover_by_clicks(page: Page, cluster: Cluster) -> None:
     page.get_by_role("link", name="Raft groups").click()
     leader = page.locator(".figures dd").first
     before = cluster.wait_for_leader()
@@ -287,9 +287,6 @@ def test_a_failover_by_clicks(page: Page, cluster: Cluster, tmp_path: Path) -> N
     expect(row).to_contain_text("Down")
     row.get_by_role("button", name="Start").click()
     expect(row).to_contain_text("Follower")
-    page.mouse.move(0, 0)
-    expect(page.locator("#toasts p")).to_have_count(0)
-    save_picture(page, "dashboard.png", tmp_path)
     row.get_by_role("button", name="Pause").click()
     expect(row).to_contain_text("Paused")
     row.get_by_role("button", name="Resume").click()

@@ -82,6 +82,9 @@ def _link(
     places: Mapping[str, tuple[int, int]],
 ) -> DrawnLink:
     addresses = [known[end].address for end in ends if end in known]
+    # A node is known to be down a moment before the story has looked at its links.
+    if state == links.ACTIVE and any(end in known and known[end].role == DOWN for end in ends):
+        state = links.AWAY
     drill = ask.watch.drill_state
     delay_ms = drill.delays_ms.get(frozenset(addresses)) if drill else None
     label = ask.t(f"link_{state}") if state in links.PARTED else ""
