@@ -1,7 +1,4 @@
-"""The dashboard in a browser, on a running group of three.
-
-The picture in the README: LEDGERMQ_PICTURES=docs/images pytest tests/drill/test_dashboard.py
-"""
+"""The dashboard in a browser, on a running group of three."""
 
 import re
 import threading

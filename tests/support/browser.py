@@ -65,8 +65,3 @@ def running_dashboard(cluster: Cluster, folder: Path, **variables: str) -> Itera
         finally:
             process.send_signal(signal.SIGINT)
         assert process.wait(30) == 0
-
-
-def save_picture(page: Page, name: str, folder: Path) -> None:
-    """Write a PNG of the page; $LEDGERMQ_PICTURES replaces the folder."""
-    page.screenshot(path=Path(os.environ.get("LEDGERMQ_PICTURES") or folder) / name)

@@ -8,6 +8,7 @@ import pytest
 
 from ledgermq.broker.config.inert_keys import INERT
 from ledgermq.broker.config.load import KEYS
+from ledgermq.remoting.bodies import route
 
 from .blocks import Block, blocks_of
 
@@ -29,6 +30,8 @@ TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 MADE_LATER = {"config/*.json"}
 # Fields of requests and routes, and subcommands of mqadmin, that look like keys.
 WIRE_NAMES = {"brokerOffset", "storeHost", "brokerStatus", "brokerConsumeStats"}
+WIRE_NAMES |= {route.HEARD, route.REACHED_AT, route.TERMS, route.LEADERS}
+WIRE_NAMES |= {route.DROPPED_ENTRIES, route.DROPS}
 
 
 def page_id(page: Path) -> str:
