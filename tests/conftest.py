@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from ledgermq.base.net.open_files import raise_file_limit
-from tests.support.postgres import PG_CTL
+from tests.support.postgres import PG_CTL, PGBOUNCER
 
 pytest_plugins = ["tests.support.staggering", "tests.support.tracebacks"]
 
@@ -34,6 +34,7 @@ _PROGRAMS = {
     "redis": "redis-server",
     "minio": "minio",
     "postgres": PG_CTL,
+    "pgbouncer": PGBOUNCER,
 }
 
 for _name in [name for name in os.environ if _PRODUCT_VARIABLES.fullmatch(name)]:

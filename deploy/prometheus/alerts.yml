@@ -117,6 +117,13 @@ groups:
           summary: "{{ $labels.consumer_group }} has given up messages"
           description: "Read and resend them on the page Dead letters of the dashboard."
 
+      - alert: LedgermqCertificateExpiring
+        expr: ledgermq_certificate_expiring == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate {{ $labels.file }} of {{ $labels.instance }} needs renewal"
+          description: "Replace it and its key. If you already have, see why it is not in use: mqadmin doctor"
+
       - alert: LedgermqArchiveBehind
         expr: max by (cluster, node_id) (ledgermq_archive_behind_seconds) > 600
         for: 5m

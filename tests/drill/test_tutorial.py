@@ -22,7 +22,7 @@ from ledgermq import sync, testing
 from tests.drill.fast_try import ROOT
 from tests.drill.web_apps import http, python
 from tests.support import free_ports, wait_until
-from tests.support.postgres import postgres
+from tests.support.postgres import pgbouncer, postgres
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres, pytest.mark.timeout(600)]
 
@@ -62,6 +62,21 @@ def database(tmp_path, monkeypatch):
 @pytest.mark.usefixtures("database")
 def test_the_tests_of_the_tutorial():
     assert " 6 passed in " in run(*command("pytest"))
+
+
+@pytest.mark.pgbouncer
+def test_the_statement_timeout_holds_behind_pgbouncer(tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(ROOT / "examples" / "django_app", tmp_path / "app"))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    with postgres() as server, pgbouncer(server) as port:
+        for name, value in server.variables.items():
+            monkeypatch.setenv(name, value)
+        run(*command("createdb"))
+        monkeypatch.setenv("PGPORT", port)
+        run(sys.executable, *command("python manage.py migrate")[1:])
+        for each in port, server.variables["PGPORT"]:  # the pool's session, and a new one
+            monkeypatch.setenv("PGPORT", each)
+            assert run("psql", "-XqAt", "shop", "-c", "SHOW statement_timeout") == "30s\n"
 
 
 class Customers:

@@ -77,6 +77,26 @@ def test_wheel_has_one_top_level_package(wheel: Path) -> None:
     assert [name for name in names if name.endswith(("LICENSE", "NOTICE"))]
 
 
+def test_a_zip_file_and_an_sdist_give_the_same_files(wheel: Path, tmp_path: Path) -> None:
+    def files(path: Path) -> set[str]:
+        with zipfile.ZipFile(path) as archive:
+            return {name for name in archive.namelist() if not name.endswith(".so")}
+
+    copy = copy_of_the_tree(tmp_path / "ledgermq")
+    for link in [path for path in (copy / "ledgermq").iterdir() if path.is_symlink()]:
+        target = link.readlink()
+        link.unlink()
+        link.write_text(str(target))  # as pip unpacks it
+    env = os.environ | {"HATCH_BUILD_NO_HOOKS": "true"}
+    subprocess.run(
+        [sys.executable, "-m", "uv", "build", "--sdist", "-o", tmp_path, ROOT], check=True
+    )
+    for number, source in enumerate([copy, *tmp_path.glob("*.tar.gz")]):
+        pip = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(number)]
+        subprocess.run([*pip, str(source)], cwd=tmp_path, env=env, check=True, timeout=300)
+    assert [files(built) for built in tmp_path.glob("?/*.whl")] == [files(wheel)] * 2
+
+
 def test_every_package_is_imported_from_the_wheel(python: Path, users_folder: Path) -> None:
     script = "import ledgermq, ledgermq.client, ledgermq.broker as b; print(b.__file__)"
     shown = subprocess.run(

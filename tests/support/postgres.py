@@ -2,18 +2,21 @@
 
 import os
 import shutil
+import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support import wait_until
 from tests.support.ports import reserve_port
 
 # Debian keeps the server's programs off the PATH.
 PG_CTL = shutil.which("pg_ctl") or str(
     max(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"), default="pg_ctl")
 )
+PGBOUNCER = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
 # The server refuses to run as root.
 _USER = "nobody" if os.geteuid() == 0 else None
 
@@ -50,3 +53,26 @@ def postgres() -> Iterator[Postgres]:
             yield server
         finally:
             server.crash(check=False)
+
+
+@contextmanager
+def pgbouncer(server: Postgres) -> Iterator[str]:
+    """Pool the transactions of a server during the block; yield the pool's port."""
+
+    def is_listening() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    port, folder = reserve_port(), Path(server._folder)
+    (folder / "users").write_text('"test" ""\n')
+    (folder / "pool.ini").write_text(
+        f"[databases]\n* = host=127.0.0.1 port={server.variables['PGPORT']}\n[pgbouncer]\n"
+        f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = trust\n"
+        "auth_file = users\npool_mode = transaction\n"
+    )
+    with subprocess.Popen([PGBOUNCER, "pool.ini"], cwd=folder, user=_USER) as process:
+        try:
+            wait_until(is_listening)
+            yield str(port)
+        finally:
+            process.kill()

@@ -273,3 +273,24 @@ async def test_drain_uses_the_keys_of_its_consumer(site, monkeypatch) -> None:
     await trial.set_up([], with_dead_letter=False)
     consumer = Consumer(trial.group, trial.topic, trial.name_server, start="earliest", **SUPER)
     assert (await testing.drain(consumer, bool, timeout=10)).acknowledged == 1
+
+
+async def test_drain_fails_at_once_without_the_right_to_read_the_lag(site, monkeypatch) -> None:
+    trial = Trial(*site, monkeypatch)
+    await trial.set_up(ROWS["consume"], with_dead_letter=False)
+    consumer = SimpleConsumer(trial.group, trial.topic, start="earliest", **trial.keys)
+    with pytest.raises(testing.TrialError, match=r"that was refused: .*It needs Get"):
+        await testing.drain(consumer, bool, timeout=3600)
+
+
+async def test_a_replay_for_pops_works_with_the_rights_of_both_rows(site, monkeypatch) -> None:
+    trial = Trial(*site, monkeypatch)
+    rights = {*ROWS["replay dead letters"], *ROWS["redeliver dead letters of pops"]}
+    await trial.set_up(sorted(rights), with_dead_letter=False)
+    consumer = SimpleConsumer(
+        trial.group, trial.topic, trial.name_server, start="earliest", **SUPER
+    )
+    await testing.drain(consumer, lambda _: Reject())
+    await until(lambda: trial.root.dead_letters(trial.group))
+    async with trial.admin:
+        await replay(trial)

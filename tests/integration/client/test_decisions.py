@@ -216,3 +216,15 @@ async def test_random_decisions_lose_repeat_and_reorder_nothing(tmp_path, kind, 
         workers = [shop.consumer(kind, **options) for _ in range(1 + (kind in KINDS[::2]))]
         await asyncio.gather(*(drain(one, BatchHandler(insert, max_size=9)) for one in workers))
     assert sorted(bodies(done), key=lambda body: body[0] if ordered else body) == sorted(sent)
+
+
+@each_kind
+async def test_drain_names_the_last_exception(tmp_path, kind, ordered):
+    def handle(message):
+        raise KeyError(message.body.decode())
+
+    async with opened(tmp_path) as shop:
+        await shop.send("tea")
+        with pytest.raises(testing.TrialError, match="last exception was KeyError: 'tea'") as error:
+            await drain(shop.consumer(kind, ordered=ordered), handle, timeout=1.5)
+    assert isinstance(error.value.__cause__, KeyError)

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, Consumer, Hooks, Producer, Reject, Retry, SimpleConsumer, sync
+from ledgermq import Admin, Consumer, Hooks, Producer, Reject, Retry, SimpleConsumer, sync, testing
 from ledgermq.client.consumer.queue_calls import QueueCalls
 from ledgermq.errors import BrokerRefused, InvalidArgument
+from tests.integration.admin.conftest import mqadmin
 from tests.support import until
 from tests.support.brokers import Brokers
 
@@ -298,3 +299,28 @@ async def test_keys_of_a_normal_topic_leave_the_group_usable(tmp_path: Path) -> 
             await shop.consumer(keys=["a"]).start()
         async with running(shop.consumer(), shop.see):
             await shop.saw("a#0")
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+async def test_only_an_unordered_handler_gets_a_message_from_an_operator(tmp_path, ordered) -> None:
+    async with opened(tmp_path) as shop, Admin(shop.where) as admin:
+        sent = await shop.producer.send("T", "a1", key="a")
+        async with running(shop.consumer(ordered=ordered), shop.see):
+            await shop.saw("a1#0")
+            [member] = await until(lambda: admin.members("G"))
+            words = "-i", sent.offset_msg_id, "-g", "G", "-d", member.client_id, "-n", shop.where
+            result = await mqadmin("queryMsgById", *words)
+    assert ("replayDeadLetters" in result.err) == ordered
+    assert shop.seen == ["a1#0"] * (1 if ordered else 2)
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+async def test_leases_end_with_their_topic(tmp_path: Path, ordered: bool) -> None:
+    async with opened(tmp_path) as shop, Admin(shop.where) as admin:
+        await shop.send("a1 b1 c1")
+        async with shop.consumer(ordered=ordered) as consumer:
+            assert await until(lambda: consumer.receive(invisible=3600))
+        await admin.delete_topic("T")
+        await admin.create_topic("T", queues=1)
+        await shop.send("a2 b2")
+        assert (await testing.drain(shop.consumer(ordered=ordered), shop.see)).acknowledged == 2

@@ -127,3 +127,9 @@ def test_what_is_printed_can_be_read(tmp_path):
 
 def test_no_key_is_both_effective_and_inert():
     assert not {*ProxyConfig.INERT} & {*ProxyConfig.known_keys()}
+
+
+def test_starts_with_the_flow_keys_of_the_official_helm_chart(tmp_path):
+    keys = {"enableFlowControl": True, "enableFlowLimitAction": True}
+    _, warnings = read(tmp_path, json.dumps(keys | {"namesrvAddr": "ns:9876"}))
+    assert all(key in " ".join(warnings) for key in keys)

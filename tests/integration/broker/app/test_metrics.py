@@ -103,7 +103,7 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
         record_loss((await group.leader()).node, "stock", "Orders", 1)
         await group.send("Orders")  # it is committed after the loss
         known = {*found, *await scrape(port), *await scrape(name_server_port)}
-        assert used_names() - known == set()
+        assert used_names() - known == {"ledgermq_certificate_expiring"}  # only with TLS
 
 
 SEND = "rocketmq_rpc_latency_milliseconds"
@@ -196,3 +196,25 @@ async def test_a_taken_port_does_not_stop_the_broker(tmp_path: Path, caplog) -> 
     async with Brokers(tmp_path / "a", **how), Brokers(tmp_path / "b", **how) as second:
         await second.leader()
         assert f"no /metrics: cannot listen on port {port}" in caplog.text
+
+
+async def test_a_deleted_group_has_no_lag_until_it_commits_again(tmp_path: Path) -> None:
+    async def lags() -> list[float]:
+        samples = (await scrape(port))["rocketmq_consumer_lag_messages"]
+        return [value for labels, value in samples if labels["consumer_group"] == "G"]
+
+    [port] = free_ports(1)
+    how = {"metrics_exporter_type": "PROM", "metrics_prom_exporter_port": port}
+    place = {"consumerGroup": "G", "topic": "T", "queueId": "0", "commitOffset": "1"}
+    async with Brokers(tmp_path, **how) as group:
+        await group.create_topic("T")
+        leader = await group.leader()
+        for _ in range(3):
+            await group.send("T")
+        for _ in range(2):
+            await group.ask(leader, request(RequestCode.UPDATE_CONSUMER_OFFSET, place))
+            assert await lags() == [2]
+            await group.ask(
+                leader, request(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "G"})
+            )
+            assert (await lags(), leader.node.query_offset("G", "T", 0)) == ([], 1)

@@ -1,0 +1,112 @@
+"""Changed certificates and rules that cannot be loaded, and certificates near their end."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from ledgermq.admin.commands.doctor import command as doctor
+from ledgermq.base import watched_files
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.tls import contexts
+from ledgermq.base.net.tls.certificates import Certificate
+from ledgermq.base.net.tls.settings import TlsSettings
+from ledgermq.remoting.acl import rule_files
+from tests.integration.broker.app.test_metrics import scrape
+from tests.support import free_ports, until
+from tests.support.access import ADMIN, READER, RULES, write_rules
+from tests.support.brokers import Brokers, start_name_server
+from tests.support.certificates import Authority
+
+from .conftest import mqadmin
+
+DAY = timedelta(days=1)
+
+
+@pytest.fixture(autouse=True)
+def _without_pauses(monkeypatch):
+    monkeypatch.setattr(contexts, "_LOOK_INTERVAL_MS", 0)
+    monkeypatch.setattr(watched_files, "_LONGEST_PAUSE_MS", 0)
+    monkeypatch.setattr(doctor, "_REGISTRATION_S", 0)
+
+
+async def findings(address, **env):
+    return (await mqadmin("doctor", "-n", address, "--json", env=env)).json
+
+
+def trusting(authority):
+    path = authority.folder / "client.properties"
+    path.write_text(f"tls.enable=true\ntls.client.trustCertPath={authority.path}\n")
+    return {"LEDGERMQ_TLS_FILE": str(path)}
+
+
+def refuse(*_):
+    """Stand for a permission that changes nothing in the file's state, and would not stop root."""
+    raise CallerError("the file cannot be read: Permission denied")
+
+
+@pytest.mark.parametrize(
+    ("lifetime_days", "left_days", "warns"),
+    [
+        (365, 22, False),
+        (365, 20, True),
+        (90, 29, False),
+        (90, 14, True),
+        (7, 2, False),
+        (1, 0.15, False),
+        (1, 0.05, True),
+        (1, -1, True),
+    ],
+)
+def test_a_short_lived_certificate_warns_in_its_last_tenth(lifetime_days, left_days, warns):
+    end = datetime.now(UTC) + left_days * DAY
+    assert bool(Certificate(Path("a.pem"), end - lifetime_days * DAY, end).warning()) == warns
+
+
+async def test_reports_are_about_the_certificate_in_use(tmp_path, monkeypatch, caplog):
+    authority, [port], end = Authority(tmp_path), free_ports(1), datetime.now(UTC) + 9 * DAY
+    tls = TlsSettings(authority.keys(not_after=end))
+    metrics = {"metrics_exporter_type": "PROM", "metrics_prom_exporter_port": port}
+    async with Brokers(tmp_path, name_servers=1, tls=tls, **metrics) as group:
+        address, broker = await group.name_server(), (await group.leader()).config.address
+        with monkeypatch.context() as patch:
+            patch.setattr(contexts, "load_certificate", refuse)
+            authority.issue()
+            stale, ending = await findings(address, **trusting(authority))
+            assert stale["problem"] == f"a changed file is not in effect at {address}, {broker}"
+            assert "Permission denied" in stale["evidence"]
+            assert f"node.pem expires on {end:%Y-%m-%d}" in ending["evidence"]
+            found = await scrape(port)
+            assert [value for _, value in found["ledgermq_certificate_expiring"]] == [1]
+            [(_, end_s)] = found["ledgermq_certificate_expiry_timestamp_seconds"]
+            assert end_s == int(end.timestamp())
+            errors = caplog.text.count("stay in use")
+            await scrape(port)
+            assert caplog.text.count("stay in use") == errors
+        assert await findings(address, **trusting(authority)) == []
+        assert (await scrape(port))["ledgermq_certificate_expiring"][0][1] == 0
+
+
+async def test_doctor_names_an_expired_certificate(tmp_path):
+    authority = Authority(tmp_path)
+    keys = authority.keys(not_after=datetime.now(UTC) - DAY)
+    server = await start_name_server(tmp_path, tls=TlsSettings(keys))
+    [finding] = await findings(server.address, **trusting(authority))
+    await server.stop()
+    assert finding["problem"].endswith("runs, but no TLS connection with it is possible")
+    assert "certificate has expired" in finding["evidence"]
+
+
+async def test_a_removed_account_ends_when_its_file_can_be_read(tmp_path, monkeypatch):
+    write_rules(tmp_path)
+    server = await start_name_server(tmp_path, acl=True)
+    keys = {"LEDGERMQ_ACCESS_KEY": ADMIN.access_key, "LEDGERMQ_SECRET_KEY": ADMIN.secret_key}
+    with monkeypatch.context() as patch:
+        patch.setattr(rule_files, "read_yaml", refuse)
+        write_rules(tmp_path, RULES.replace(READER.access_key, "another"))
+        server.access.reload()
+        assert server.access.find(READER.access_key)
+        assert "is not in effect" in str(await findings(server.address, **keys))
+    await until(lambda: not server.access.find(READER.access_key))
+    assert "is not in effect" not in str(await findings(server.address, **keys))
+    await server.stop()
