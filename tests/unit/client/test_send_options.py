@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import pytest
 
@@ -286,6 +287,15 @@ async def test_opentelemetry_continues_a_trace(cluster):
         "messaging.client.sent.messages": [1],
         "messaging.client.consumed.messages": [1, 1],
     }
+
+
+@pytest.mark.parametrize(("version", "advises"), [("1.31.1", False), ("1.32.0.dev0", True)])
+def test_opentelemetry_gets_bounds_only_where_they_stay_our_own(monkeypatch, version, advises):
+    otel, meters = pytest.importorskip("ledgermq.otel"), Mock()
+    monkeypatch.setattr(otel.version, "__version__", version)
+    otel.OpenTelemetry(meter_provider=meters)
+    calls = meters.get_meter().create_histogram.call_args_list
+    assert ["explicit_bucket_boundaries_advisory" in call.kwargs for call in calls] == [advises] * 2
 
 
 async def test_no_leader_counts_as_failed(trio):
