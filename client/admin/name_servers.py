@@ -38,6 +38,16 @@ async def name_server_configs(session: Session) -> tuple[dict[str, dict[str, str
     return {address: properties(r.body, address) for address, r in responses.items()}, problems
 
 
+async def cluster_info_at(session: Session, address: str) -> ClusterInfo:
+    """Return the brokers of one name server, which need not be among those of the session."""
+    return await session.read(address, RequestCode.GET_BROKER_CLUSTER_INFO, ClusterInfo)
+
+
+async def security_status(session: Session, address: str) -> dict[str, str]:
+    """Return a name server's `SecurityFiles.status`; only an administrator may ask."""
+    return (await session.call_broker(address, RequestCode.GET_NAMESRV_CONFIG)).ext
+
+
 async def set_name_server_key(session: Session, key: str, value: str) -> None:
     """Change a configuration key."""
     body = f"{key}={value}\n".encode()

@@ -6,9 +6,9 @@ from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.look_up import servers_behind
+from ledgermq.client.admin.name_servers import cluster_info_at
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.route import ClusterInfo
-from ledgermq.remoting.codes import RequestCode
 
 from .finding import Finding
 
@@ -21,8 +21,7 @@ async def infos_behind(session: Session, address: str) -> dict[str, ClusterInfo]
 
     async def ask(server: str) -> None:
         with suppress(LedgerMQError):
-            code = RequestCode.GET_BROKER_CLUSTER_INFO
-            found[server] = await session.read(server, code, ClusterInfo)
+            found[server] = await cluster_info_at(session, server)
 
     with suppress(OSError, ValueError):
         async with asyncio.timeout(session.timeout_ms / 1000):
