@@ -9,7 +9,6 @@ from msgspec import Struct
 from ledgermq.base.errors import PeerError
 from ledgermq.client.consumer.pop.pop_handle import (
     PopHandle,
-    count_deliveries,
     decode_popped,
     delivery_counts,
     start_offsets,
@@ -98,9 +97,13 @@ class Popped(Struct):
         """Return the messages as stored; raise `Rejection` if the response is malformed."""
         topic, group = self.header.topic, self.header.consumer_group
         try:
-            found = decode_popped(self.reply, self.broker_name, topic, decode_as_stored)
-            if self.header.order:
-                count_deliveries(self.reply, found)
+            found = decode_popped(
+                self.reply,
+                self.broker_name,
+                topic,
+                decode_as_stored,
+                is_ordered=bool(self.header.order),
+            )
         except (PeerError, ValueError, KeyError) as e:
             reason = f"the leader of {self.broker_name} sent an unreadable response: {e}"
             raise Rejection(Code.INTERNAL_SERVER_ERROR, reason) from e

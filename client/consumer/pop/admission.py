@@ -22,7 +22,7 @@ from ledgermq.client.consumer.handlers.ready_queue import ReadyQueue
 from ledgermq.remoting.headers.pop import FREE_EXPIRIES
 
 from .leases import Leased
-from .lookahead import MAX_AHEAD, Lookahead
+from .lookahead import Lookahead
 from .pops import Demand, Found
 from .shared_leases import SharedLeases, link
 
@@ -122,7 +122,7 @@ class Admission:
     def demand(self, source: Hashable, now_s: float) -> Demand | Reason:
         """Return what a source pops now; `receive` or `forget` must follow."""
         self._lookahead.update(now_s, is_busy=bool(self.unfinished))
-        ahead = self._lookahead.count()
+        ahead = self._lookahead.count(self.capacity)
         self._takes_turns &= not ahead
         self.line[source] = None
         demand = self._demand(source, ahead, now_s)
@@ -156,7 +156,7 @@ class Admission:
             source in self._trickles
             and self.capacity >= _MIN_SHARED
             and not (self._limits or self._expected_limit or self._ready.is_held)
-            and self._lookahead.count() > 0
+            and self._lookahead.count(self.capacity) > 0
         )
 
     def _demand(self, source: Hashable, ahead: int, now_s: float) -> Demand | Reason:
@@ -178,9 +178,9 @@ class Admission:
         if self._has_part():
             return Reason.PARTS_FIRST
         if room > 0:
-            return Demand(room, min(ahead, MAX_AHEAD // 2), per_key)
+            return Demand(room, min(ahead, self._lookahead.limit // 2), per_key)
         if self._backlogs.get(source) and ahead + room > ahead // 2:
-            return Demand(0, min(ahead + room, MAX_AHEAD // 2), per_key, may_wait=False)
+            return Demand(0, min(ahead + room, self._lookahead.limit // 2), per_key, may_wait=False)
         return Reason.NO_FREE_HANDLER
 
     def _for_probe(self, demand: Demand) -> Demand | Reason:

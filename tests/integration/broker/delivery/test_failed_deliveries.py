@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.client.consumer.pop.pop_handle import count_deliveries, decode_popped
+from ledgermq.client.consumer.pop.pop_handle import decode_popped
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
@@ -34,9 +34,7 @@ async def deliver(keys: Keys, pop: dict, end: dict | None) -> tuple[int, int]:
     reply = await keys.pop("a1", **pop, invisibleTime=1 if end is None else 60_000)
     if end is not None:
         await keys.ack(reply, "a1", invisibleTime=0, **end)
-    ((message, _),) = found = decode_popped(reply, "b", "T")
-    if "orderCountInfo" in reply.ext:
-        count_deliveries(reply, found)
+    ((message, _),) = decode_popped(reply, "b", "T", is_ordered="orderCountInfo" in reply.ext)
     return message.reconsume_times, expiries_of(message.properties)
 
 
