@@ -105,6 +105,7 @@ def test_bounds_come_from_the_snapshot(queues: Make, begin: int, end: int) -> No
     assert queue.read(begin, 100) == queue.read_nowait(begin, 100) == units[begin:end]
     assert queue.read(begin - 1, 100) == []
     assert queue.read(end, 100) == []
+    assert queue.pick_nowait([begin, begin - 1]) is queue.pick_nowait([begin, end]) is None
 
 
 def test_reads_span_files_and_memory(queues: Make) -> None:
@@ -122,6 +123,9 @@ def test_reads_span_files_and_memory(queues: Make) -> None:
         at, count = rng.randrange(len(units) + 2), rng.randrange(40)
         assert queue.read(at, count) == units[at : at + count]
         assert queue.read_nowait(at, count) == units[at : at + count]
+        picked = [rng.randrange(len(units) + 1) for _ in range(3)]
+        expected = None if len(units) in picked else [units[offset] for offset in picked]
+        assert queue.pick_nowait(picked) == expected
     assert queue.read(-1, 5) == []
     assert queue.read(len(units), 5) == []
 
@@ -134,7 +138,7 @@ async def test_units_not_in_memory_are_read_in_a_thread(queues: Make, disk: Faul
     owner.append(owner.get("T", 0), *units[-1])
     disk.cached_bytes = 0
     queue = owner.get("T", 0)
-    assert queue.read_nowait(8, 20) is None
+    assert queue.read_nowait(8, 20) is queue.pick_nowait([15, 8]) is None
     assert queue.read_nowait(15, 20) == units[15:]  # not written yet
     assert await queue.read_later(8, 20) == units[8:]
     assert await queue.read_later(8, 3) == units[8:11]
