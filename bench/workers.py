@@ -8,6 +8,7 @@ The row `nats` needs Go, or --nats-server, and `pip install nats-py`.
 
 import asyncio
 import importlib
+import sys
 import tempfile
 import threading
 import time
@@ -19,6 +20,7 @@ from fnmatch import fnmatch
 from functools import partial
 from itertools import product
 from pathlib import Path
+from random import Random
 from statistics import median
 from typing import Any, NamedTuple
 from uuid import uuid4
@@ -121,7 +123,10 @@ async def _fill(send: Callable[[int], Awaitable[object]]) -> None:
 async def _fill_topic(nameserver: str, keys: int) -> None:
     async with ledgermq.Admin(nameserver) as admin, ledgermq.Producer("load", nameserver) as sender:
         await admin.create_topic(f"Keys{keys}", queues=8)
-        await _fill(lambda n: sender.send(f"Keys{keys}", _BODY, key=f"k{n % keys}"))
+        # Keys that take turns would be easier: the next message of each would be adjacent.
+        names = [f"k{n % keys}" for n in range(_BACKLOG)]
+        Random(1).shuffle(names)
+        await _fill(lambda n: sender.send(f"Keys{keys}", _BODY, key=names[n]))
 
 
 async def _drain(nameserver: str, name: str, meter: Meter) -> None:
@@ -220,6 +225,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=2, help="the longest time of a sample")
     parser.add_argument("--nats-server", type=Path)
     given = parser.parse_args()
+    print(f"Python {sys.version}")
     for start, rows in ((_ledgermq, list(ROWS)), (_nats, list(NATS_ROWS))):
         if names := [name for name in rows if any(fnmatch(name, each) for each in given.rows)]:
             with start(names, given) as side:

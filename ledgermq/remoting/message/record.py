@@ -359,17 +359,18 @@ def decode_records(body: Buffer) -> list[MessageExt]:
         RecordError: as `decode_record`.
     """
     messages: list[MessageExt] = []
-    at = plain_bytes = 0
-    while at < len(body):
+    at, end, plain_bytes = 0, len(body), 0
+    while at < end:
         message = _decode_v4(body, at, check_crc=True) or decode_record(body, at)
-        plain = len(message.body) if message.sys_flag & SysFlag.COMPRESSED else 0
-        if plain_bytes + plain > MAX_DECOMPRESSED_BYTES:
-            where = _layout(body, at)
-            message.body, plain = bytes(body[where.body_at : where.body_end]), 0
-            message.unpack_error = (
-                f"bodies of over {MAX_DECOMPRESSED_BYTES} bytes when decompressed in one answer"
-            )
-        plain_bytes += plain
+        if message.sys_flag & SysFlag.COMPRESSED:
+            if plain_bytes + len(message.body) <= MAX_DECOMPRESSED_BYTES:
+                plain_bytes += len(message.body)
+            else:
+                where = _layout(body, at)
+                message.body = bytes(body[where.body_at : where.body_end])
+                message.unpack_error = (
+                    f"bodies of over {MAX_DECOMPRESSED_BYTES} bytes when decompressed in one answer"
+                )
         messages.append(message)
         at += message.store_size
     return messages
