@@ -47,6 +47,19 @@ def test_each_fault_ends_alone_and_heal_keeps_the_users_toxics(ledgermq_chaos_cl
         producer.send("Orders", "healed")
 
 
+def test_a_toxic_without_a_stream_slows_the_brokers(ledgermq_chaos_cluster) -> None:
+    cluster = ledgermq_chaos_cluster
+    with sync.Producer("shop") as producer:
+        producer.send("Orders", "before")
+        leader = cluster.leader()
+        for other in set(cluster.nodes) - {leader}:
+            link = cluster.links[f"{leader}-{other}"]
+            link.add_toxic(type="latency", attributes={"latency": 200})
+        begun_s = time.monotonic()
+        producer.send("Orders", "slow")
+        assert time.monotonic() - begun_s >= 0.2
+
+
 async def test_faults_with_await(ledgermq_chaos_cluster) -> None:
     cluster = ledgermq_chaos_cluster
     async with Producer("shop", timeout=2) as producer:

@@ -218,10 +218,12 @@ def _link_port(dialler_port: int, number: int) -> int:
 def links_of(settings: Settings) -> dict[str, Link]:
     """Return the links that pass through toxiproxy, by name."""
     api = Api(toxiproxy(settings).port)
-    return {
-        f"{dialler}-{end}": Link(api, f"{dialler}-{end}", listen, f"{settings.host}:{port}")
-        for dialler, end, listen, port in (_ways(settings) if settings.toxiproxy else ())
-    }
+    brokers, links = {node.name for node in brokers_of(settings)}, {}
+    for dialler, end, listen, port in _ways(settings) if settings.toxiproxy else ():
+        # A broker responds on the link that it has dialled, so no Raft message flows downstream.
+        name, stream = f"{dialler}-{end}", "upstream" if {dialler, end} <= brokers else "downstream"
+        links[name] = Link(api, name, listen, f"{settings.host}:{port}", stream)
+    return links
 
 
 def _ways(settings: Settings) -> Iterator[tuple[str, str, str, int]]:

@@ -77,12 +77,17 @@ class Api:
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A proxy that leads the connections to `listen` on to `upstream`; both are "host:port"."""
+    """A proxy that leads the connections to `listen` on to `upstream`; both are "host:port".
+
+    Attributes:
+        stream: that of a test's toxic which names none.
+    """
 
     api: Api
     name: str
     listen: str
     upstream: str
+    stream: str = "downstream"
 
     @property
     def definition(self) -> dict[str, str]:

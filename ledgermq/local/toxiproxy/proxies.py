@@ -23,8 +23,8 @@ class BoundProxy(Proxy):  # type: ignore[misc]  # the library has no annotations
         return {toxic["name"]: Toxic(**toxic) for toxic in self._call("GET", "toxics")}
 
     def add_toxic(self, **toxic: Any) -> None:
-        """Add a toxic. The server has the library's defaults for `name`, `stream`, `toxicity`."""
-        self._call("POST", "toxics", body=toxic)
+        """Add a toxic. The server has the library's defaults for `name` and `toxicity`."""
+        self._call("POST", "toxics", body={"stream": self._link.stream} | toxic)
 
     def destroy_toxic(self, toxic_name: str) -> bool:
         """Remove a toxic."""
