@@ -53,7 +53,7 @@ def watched(
             _Watch(cluster, before, group, stack) for group in groups if cluster.settings.has_group
         ]
         for watch in watches:
-            watch.prepare(_LEAST_S if tells_latency else 0)
+            watch.prepare(tells_latency=tells_latency)
         for watch in watches:
             watch.begin()
         click.echo(cause())
@@ -66,6 +66,14 @@ def leads(leader: NodeState, before: NodeState | None = None, subject: str = "")
     assert leader.status
     stays = before and before.status and before.status.term == leader.status.term
     return f"{subject or leader.name} {'still ' if stays else ''}leads term {leader.status.term}."
+
+
+def _send_ms(load: Load) -> float | None:
+    """Measure the time that a send takes now; None if none is acknowledged."""
+    pace = load.measure()
+    time.sleep(_LEAST_S)
+    load.await_send(_FIRST_SEND_S)
+    return pace.median_ms
 
 
 class _Watch:
@@ -83,16 +91,13 @@ class _Watch:
             shape = Shape(PROBE_TOPIC, queues=1, broker_group=group)
             self._load = stack.enter_context(Load(cluster.settings.name_server, shape))
 
-    def prepare(self, measured_s: float) -> None:
+    def prepare(self, *, tells_latency: bool) -> None:
         """Wait for the first probe, and measure the usual time of a send."""
         if self._load and not self._load.await_send(_FIRST_SEND_S):
             self._problem = self._load.problem or f"none was acknowledged in {_FIRST_SEND_S:.0f} s"
             self._load = None
-        if self._load and measured_s:
-            pace = self._load.measure()
-            time.sleep(measured_s)
-            self._load.await_send(_FIRST_SEND_S)
-            self._usual_ms = pace.median_ms or 0.0
+        if self._load and tells_latency:
+            self._usual_ms = _send_ms(self._load) or 0.0
 
     def begin(self) -> None:
         """Begin the measurement of the fault."""
@@ -127,7 +132,8 @@ class _Watch:
             )
         digits = 1 if pace.longest_s >= 1 else 2
         text = f"No send was acknowledged for {pace.longest_s:.{digits}f} s."
-        if tells_latency and (ms := pace.median_ms) is not None:
+        # The first sends may have waited for an election.
+        if tells_latency and (ms := _send_ms(load)) is not None:
             usual = f"; before, it took {self._usual_ms:,.0f} ms" if self._usual_ms else ""
             is_explained = pace.longest_s < ms / 1000 + 2 * _PAUSE_S
             text = f"{'' if is_explained else text} A send takes {ms:,.0f} ms{usual}.".lstrip()
