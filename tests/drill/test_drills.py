@@ -131,6 +131,8 @@ def test_an_interrupted_partition_is_continued(drills: FastTry) -> None:
         first.send_signal(signal.SIGINT)
         assert first.wait(60) == 130
     assert not any(row["fault"] for row in rows(drills).values())
+    drills("kill", "namesrv")
+    assert "do not pass through toxiproxy" in drills("start").stdout
     said = drills("partition", "leader").stdout
     assert re.search(r"restarting n\d( and n\d)? one by one", said)
     assert re.search(EFFECT, said)
