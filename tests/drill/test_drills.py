@@ -109,6 +109,8 @@ def test_two_groups_and_a_toxiproxy_that_dies(drills: FastTry) -> None:
         assert not any(rows(drills)[name]["fault"] for name in ("n0", "n1", "n2"))
         assert "Your own change stays" in drills("heal").stdout
         assert [toxic["name"] for toxic in link.call("GET", "toxics")] == ["mine"]
+        link.call("DELETE")
+        assert "restart toxiproxy" in drills("partition", "RaftNode01-n0", code=1).stderr
 
         os.kill(rows(drills)["toxiproxy"]["pid"], signal.SIGKILL)
         wait_until(lambda: len(drills.processes()) == 7, 10, "the end of toxiproxy")

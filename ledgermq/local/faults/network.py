@@ -5,9 +5,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.layout import Node
+from ledgermq.local.cluster.layout import TOXIPROXY, Node
 from ledgermq.local.cluster.state import look
-from ledgermq.local.errors import WrongArgumentError
+from ledgermq.local.cluster.typed import next_command
+from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.machine.processes import interrupts_held
 from ledgermq.local.toxiproxy.api import BOTH_WAYS, CUT, DELAY, OWN_PREFIX, Link, is_own
 
@@ -164,7 +165,14 @@ def _own_toxics(proxy: Mapping[str, Any]) -> Iterable[Mapping[str, Any]]:
 
 
 def _links(cluster: Cluster, pairs: Pairs) -> list[Link]:
-    return [link for a, b in pairs for link in cluster.between([a.name], [b.name])]
+    links = [link for a, b in pairs for link in cluster.between([a.name], [b.name])]
+    api = cluster.api()
+    if api and (removed := {link.name for link in links} - api.proxies().keys()):
+        raise TrialError(
+            f"The proxy of the link {min(removed)} was removed from toxiproxy. To create all anew,"
+            f" without toxics: {next_command(cluster.settings, 'restart', TOXIPROXY)}"
+        )
+    return links
 
 
 def _first_names(pairs: Pairs) -> Iterable[str]:
