@@ -52,14 +52,27 @@ def start_command(settings: Settings) -> str:
     return next_command(settings, "start", *deployment)
 
 
+def no_response(members: Iterable[NodeState]) -> str:
+    """Return a sentence about the brokers that work, but have not responded; "" without any."""
+    if not (silent := [each.name for each in members if each.works and not each.status]):
+        return ""
+    return (
+        f"There is no response from {listed(silent)}. Try again; a cluster with TLS needs"
+        " LEDGERMQ_TLS_FILE, as at its start."
+    )
+
+
 def no_leader(settings: Settings, state: State, group: str) -> str:
     """Return why a group has no leader, and what repairs it."""
+    members = state.members(group)
+    if state.has_majority(group) and not any(each.status for each in members):
+        return no_response(members)
     causes = hindrances(state, group)
-    for each in state.members(group):
+    for each in members:
         causes += state.users_toxics.get(each.name, ())
         if each.works and each.status and each.status.waiting_for:
             causes.append(f"{each.name} waits for {each.status.waiting_for}")
-    names = {each.name for each in state.members(group)}
+    names = {each.name for each in members}
     if delays := [ms for pair, ms in state.delays_ms.items() if pair & names]:
         causes.append(f"links are delayed by up to {max(delays):,} ms")
     lacks = "leader" if state.has_majority(group) else "majority, and takes no messages"

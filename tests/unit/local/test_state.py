@@ -44,6 +44,11 @@ def test_a_leader_counts_while_it_reaches_a_majority(found, leader, has_majority
     assert found.has_majority(GROUP) == has_majority
 
 
+def test_brokers_that_do_not_respond_may_have_a_leader() -> None:
+    said = no_leader(SETTINGS, state(n0="silent", n1="silent", n2="down"), GROUP)
+    assert said.startswith("There is no response from n0 and n1.")
+
+
 def test_a_missing_majority_has_its_causes_and_repairs() -> None:
     said = no_leader(SETTINGS, state("n0 n1", "n0 n2", n1="down"), GROUP)
     assert "no majority, and takes no messages: n0 is cut off from n1 and n2; n1 is down." in said
