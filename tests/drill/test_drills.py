@@ -65,8 +65,9 @@ def test_the_drills_of_the_readme_lose_nothing(drills: FastTry) -> None:
         )
         drills("start")
 
+        [led] = [name for name, row in rows(drills).items() if row["role"] == "leader"]
         said = drills("partition", "leader").stdout
-        assert "restarting" in said
+        assert ("restarting" in said, f"Cut {led} off" in said) == (True, True), said
         old, (new, pause_s) = re.search(r"Cut (n\d) off", said)[1], re.search(EFFECT, said).groups()
         assert (new != old, 0.5 < float(pause_s) < 10) == (True, True), said
         assert conf.read_text().endswith("# mine\nmaxMessageSize=100000\n")

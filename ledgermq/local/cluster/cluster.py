@@ -14,6 +14,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Self
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.addresses import without_brackets
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
@@ -23,6 +24,9 @@ from ledgermq.local.machine.waiting import wait_for
 from ledgermq.local.toxiproxy import program
 from ledgermq.local.toxiproxy.api import Api, ApiError
 from ledgermq.remoting.bodies.route import MISSING_COPIES
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.headers.broker import TransferLeadershipRequest
 
 from .confs import conf_text
 from .layout import FIRST_GROUP, NAME_SERVER, PROXY, RELAY, TOXIPROXY, Node
@@ -37,7 +41,7 @@ _FOLLOWERS_S = 10.0
 # A broker renews its report about missing nodes every 2 s.
 _LINKS_S = 5.0
 _RESTART_S = 10.0
-_UNDO_S = 3.0
+_HAND_OVER_S = _UNDO_S = 3.0
 _SHOWN_LINES = 12
 _UNDONE = "All processes of this start were stopped again."
 # The folders whose lock is held, each with the thread that holds it.
@@ -113,6 +117,14 @@ class Cluster(ClusterView):
                     return self._wait_registered(awaited, [node], _RESTART_S, _RESTART_S)
                 self._wait_listening(node)
                 return False
+
+    def hand_over(self, node: Node) -> None:
+        """Ask a group's leader to hand its role to a member, and wait for that; it may refuse."""
+        if (leader := look(self).leader(node.group)) and leader.node != node:
+            header = TransferLeadershipRequest(node=node.raft_id).to_ext()
+            with suppress(OSError, LedgerMQError):
+                self._servers[leader.name].ask(request(RequestCode.TRANSFER_LEADERSHIP, header))
+                wait_for(lambda: self.leader(node.group) == node or None, _HAND_OVER_S)
 
     def wait_for_links(self) -> None:
         """Wait until no broker reports a missing node, but at most for a few seconds."""
