@@ -29,7 +29,7 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.dashboard.watch import POLL_S, SHOWN_MS
-from ledgermq.remoting.bodies.route import presence
+from ledgermq.remoting.bodies.route import SLOW, presence
 
 from .cluster import TONES, role_badge
 from .drill import drill_buttons, drill_toolbar
@@ -61,7 +61,9 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
     running = voters & {broker.node for broker in brokers if broker.role != DOWN}
     together = max((_heard_by(story, node) & running for node in running), key=len, default=set())
     if leader is not None:
-        absent = {node for node, is_up in presence(leader.info.table).items() if not is_up}
+        # A slow node is in touch.
+        present = presence({**leader.info.table, SLOW: ""})
+        absent = {node for node, is_up in present.items() if not is_up}
         together = _heard_by(story, leader.node) & running - absent
     quorum = len(voters) // 2 + 1
     tone: Tone = "good" if together == voters else "warn"
