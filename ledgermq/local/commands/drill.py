@@ -3,10 +3,12 @@
 import asyncio
 import logging
 import threading
+import time
 from contextlib import ExitStack, closing
 
 from ledgermq.base.override import override
 from ledgermq.dashboard.drill import SLOW_MS, Drill, DrillNode, DrillState, LoadState
+from ledgermq.dashboard.watch import POLL_S
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.cluster.state import look
@@ -96,6 +98,8 @@ class ClusterDrill(Drill):
         with self._proxying:
             try:
                 proxied = with_proxies(cluster, self._note_proxying)
+                if self._is_adding_proxies:  # The events must tell the restarts before the fault.
+                    time.sleep(2 * POLL_S)
             finally:
                 self._is_adding_proxies = False
             with closing(proxied):
