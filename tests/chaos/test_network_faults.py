@@ -23,6 +23,7 @@ def test_orders_survive_a_partition(ledgermq_chaos_cluster):
     assert bodies == {b"order 1", b"order 2"}
 
 
+@pytest.mark.asyncio
 async def test_a_send_waits_for_a_follower(ledgermq_chaos_cluster):
     async with Producer("shop") as producer:
         await producer.send("Orders", "order 1")
