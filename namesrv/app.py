@@ -7,6 +7,7 @@ from collections.abc import Callable
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.config.paths import path_of
+from ledgermq.base.errors import CallerError
 from ledgermq.base.net.addresses import join_address
 from ledgermq.base.net.tls.contexts import server_tls
 from ledgermq.process.metrics import Figures, MetricsServer
@@ -95,6 +96,8 @@ class NamesrvApp:
         self.server.kv.load()
         self.server.started_ms = self.server.now_ms()
         [self.port] = await self._listener.start([self.server.config.listen_port])
+        if port := self.server.config.tools_listen_port:
+            await self._open_tools_port(port)
         if port := self.server.config.metrics_prom_exporter_port:
             await self._metrics.start(self.host, port)
         self._schedule_scan()
@@ -111,6 +114,16 @@ class NamesrvApp:
         await self._metrics.close()
         await self._listener.close()
         log.info("name server on port %d stopped", self.port)
+
+    async def _open_tools_port(self, port: int) -> None:
+        """Listen for tools too. A taken port must not keep the name server from serving clients."""
+        try:
+            await self._listener.add_port(port)
+        except CallerError as e:
+            log.warning("toolsListenPort is not open: %s", e)
+            self.server.config.change({"tools_listen_port": 0}, "a taken port")
+        else:
+            log.info("name server listens for tools on %s", join_address(self.host, port))
 
     async def _figures(self) -> Figures:
         table = self.server.table

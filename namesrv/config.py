@@ -54,6 +54,12 @@ class NamesrvConfig(OnePortConfig):
     listen_port: int = key(
         "listenPort", v.exactly(0, 65535), 9876, "TCP port; 0 means any free port", important=True,
     )  # fmt: skip
+    tools_listen_port: int = key(
+        "toolsListenPort", v.exactly(0, 65535), 0,
+        "A second port (not in RocketMQ), for web consoles and monitors: it shows each broker group"
+        " under one name. Producers lose their failover there. 0 opens none, and a taken port is"
+        " reported in the log",
+    )  # fmt: skip
     kv_config_path: str = key(
         "kvConfigPath", v.checked(path_of), "~/namesrv/kvConfig.json",
         "The file kvConfig.json, which keeps the values of `mqadmin updateKvConfig`",

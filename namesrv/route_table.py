@@ -18,7 +18,13 @@ from dataclasses import dataclass, field
 from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies.layout import parse_layout
 from ledgermq.remoting.bodies.registration import REGISTERED_LAYOUT, DataVersion
-from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
+from ledgermq.remoting.bodies.route import (
+    ALIAS_SIGN,
+    BrokerData,
+    ClusterInfo,
+    QueueData,
+    TopicRouteData,
+)
 from ledgermq.remoting.names import LEADER_ID, PERM_RW, PERM_WRITE
 
 from .former_nodes import FormerNodes
@@ -236,6 +242,14 @@ class RouteTable:
         if len(addresses) != 1 or "" in addresses:
             return None
         return addresses.pop(), {member.node: member.addr for member in members}
+
+    def extra_names(self, broker_name: str, *, aliases: bool) -> list[str]:
+        """Return the node names of a group, also of nodes that are down, or else its aliases."""
+        if found := self.group_addresses(broker_name):
+            ends = sorted({*found[1], *self._members_of(broker_name)[0].nodes})
+        else:
+            ends = [str(n) for n in range(1, len(self.send_addresses(broker_name))) if aliases]
+        return [f"{broker_name}{ALIAS_SIGN}{end}" for end in ends]
 
     def cluster_info(self) -> ClusterInfo:
         """Return every group, by name and by cluster."""

@@ -59,12 +59,19 @@ class NameServer:
         if before_ms is not None and now_ms - before_ms < _TOOL_MS:
             self.tools[connection] = now_ms
 
-    def is_tool(self, connection: Connection) -> bool:
-        """Whether it gets no aliases or node names: RocketMQ's dashboard takes them for brokers.
+    def is_at_tools_port(self, connection: Connection) -> bool:
+        """Whether the client has connected to `toolsListenPort`."""
+        return connection.local.endswith(f":{self.config.tools_listen_port}")
 
-        The dashboard lists all topics, and all brokers every 20 s. A program that lists the brokers
-        once gets the aliases: it may ask for the offsets of a queue that a producer has named.
+    def is_tool(self, connection: Connection) -> bool:
+        """Whether it gets no aliases or node names, which tools count as further brokers.
+
+        At the ordinary port this is a guess: `mqadmin statsAll` lists all topics, and monitors list
+        all brokers repeatedly. A program that lists the brokers once gets the aliases: it may ask
+        for the offsets of a queue that a producer has named.
         """
+        if self.is_at_tools_port(connection):
+            return True
         asked_ms = self.tools.get(connection)
         return asked_ms is not None and self.now_ms() - asked_ms < _TOOL_MS
 

@@ -11,6 +11,8 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.query import QueryMessageRequest, QueryMessageResponse
 from ledgermq.remoting.message import peek_record
 
+from .leader_host import with_leader_host
+
 # Most messages in the answer to a query by message id. Source: defaultQueryMaxNum.
 _UNIQUE_KEY_COUNT = 32
 # Clients refuse frames of more than 16 MiB.
@@ -48,7 +50,8 @@ async def query_message(
     )
     if not records:
         return response(ResponseCode.QUERY_NOT_FOUND, _NOT_FOUND, ext=answer.to_ext())
-    return response(ResponseCode.SUCCESS, ext=answer.to_ext(), body=records)
+    body = with_leader_host(broker, command, records)
+    return response(ResponseCode.SUCCESS, ext=answer.to_ext(), body=body)
 
 
 def _answers(broker: RequestContext, connection: Connection, command: RemotingCommand) -> bool:

@@ -23,6 +23,8 @@ from ledgermq.remoting.headers.query import QueryConsumeQueueRequest, ViewMessag
 from ledgermq.remoting.message import PropertyName, decode_properties, peek_record
 from ledgermq.remoting.names import INTERNAL_TOPIC
 
+from .leader_host import with_leader_host
+
 # Assumed size of a record before it is read; from the default maxMessageSize.
 _LONG_RECORD_BYTES = 4 << 20
 _INTERNAL_TOPIC_BYTES = INTERNAL_TOPIC.encode()
@@ -145,7 +147,7 @@ async def view_message(
             ResponseCode.SYSTEM_ERROR,
             f"the message at commitlog offset {header.offset} was deleted with its topic {topic}",
         )
-    return response(ResponseCode.SUCCESS, body=record)
+    return response(ResponseCode.SUCCESS, body=with_leader_host(broker, command, record))
 
 
 @serves(RequestCode.QUERY_CONSUME_QUEUE)

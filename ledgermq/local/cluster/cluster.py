@@ -17,7 +17,7 @@ from typing import Self
 from ledgermq.base.net.addresses import without_brackets
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
-from ledgermq.local.machine.ports import check_ports, has_listener
+from ledgermq.local.machine.ports import check_ports, has_listener, is_free
 from ledgermq.local.machine.servers import Groups, port_of
 from ledgermq.local.machine.waiting import wait_for
 from ledgermq.local.toxiproxy import program
@@ -39,6 +39,8 @@ _LINKS_S = 5.0
 _RESTART_S = 10.0
 _UNDO_S = 3.0
 _SHOWN_LINES = 12
+# From the name server's port. With `on_free_ports`, the nearer ones belong to the first broker.
+_TOOLS_OFFSET = 8
 _UNDONE = "All processes of this start were stopped again."
 # The folders whose lock is held, each with the thread that holds it.
 _locked: set[tuple[Path, int]] = set()
@@ -188,7 +190,16 @@ class Cluster(ClusterView):
     def _write_conf(self, node: Node) -> None:
         node.conf.touch()
         node.conf.chmod(0o600)  # EXTRA_CONF may have passwords
-        node.conf.write_text(conf_text(self.settings, node))
+        tools = f"toolsListenPort={self._free_tools_port()}\n" if node.name == NAME_SERVER else ""
+        node.conf.write_text(conf_text(self.settings, node) + tools)
+
+    def _free_tools_port(self) -> int:
+        """Return the name server's port for web consoles; 0 if something else needs it."""
+        settings, port = self.settings, self.settings.namesrv_port + _TOOLS_OFFSET
+        linked = {port_of(link.listen) for link in self.links.values()}
+        if port > 65535 or port in _ports(self.nodes) or port in linked:
+            return 0
+        return port if is_free(without_brackets(settings.host), port) else 0
 
     def _open_links(self, node: Node, *, is_due: bool) -> None:
         """Start toxiproxy if that is due, and create the proxies that it lacks."""

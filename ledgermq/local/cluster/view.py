@@ -75,6 +75,11 @@ class ClusterView:
         names = {f"{a}-{b}" for a, b in pairs} | {f"{b}-{a}" for a, b in pairs}
         return [self.links[name] for name in sorted(names & self.links.keys())]
 
+    def tools_address(self) -> str:
+        """Return the name server's address for RocketMQ's web consoles; "" if it has none."""
+        port = self._lists[self.name_servers[0].name].tools_port()
+        return f"{self.settings.host}:{port}" if port else ""
+
     def _direct(self, node: Node) -> str:
         return f"{self.settings.host}:{node.port}"
 

@@ -181,10 +181,12 @@ def _show_cluster(cluster: Cluster, *, was_running: bool) -> None:
     for name in (name for name in cluster.names if name not in registered):
         logs = next_command(settings, "logs", name)
         click.echo(f"WARNING: {name} runs, but is not registered. See: {logs}", err=True)
+    tools = cluster.tools_address()
     lines = [
         *(_roles(cluster) if settings.has_group else ()),
         links_line(cluster),
         f"For gRPC clients: {settings.endpoint}" if settings.endpoint else "",
+        f"Name server for RocketMQ's web console: {tools}" if tools else "",
         f"Relay: {settings.host}:{settings.relay_port}" if settings.relay_port else "",
         f"Logs: {settings.folder}/logs",
         f'Next: {program("mqadmin")} sendMessage -n {address} -t TopicTest -p "Hello RocketMQ"',

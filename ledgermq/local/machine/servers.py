@@ -1,5 +1,6 @@
 """Asks servers, for example a name server which brokers are registered."""
 
+import re
 import socket
 import threading
 from contextlib import closing, suppress
@@ -116,6 +117,15 @@ class NameServer(Server):
         except (OSError, LedgerMQError):
             return None
         return {group: data.broker_addrs for group, data in table.items()}
+
+    def tools_port(self) -> int:
+        """Return its open port for web consoles; 0 if it has none, or without an answer."""
+        try:
+            keys = self.ask(request(RequestCode.GET_NAMESRV_CONFIG)).body
+        except (OSError, LedgerMQError):
+            return 0
+        found = re.search(rb"^toolsListenPort=(\d+)$", keys, re.MULTILINE)
+        return int(found[1]) if found else 0
 
 
 def port_of(address: str) -> int:

@@ -193,14 +193,14 @@ def rules_in(acl: AclInfo) -> list[Rule]:
     ]
 
 
-def acl_of(name: str, rules: Iterable[Rule]) -> AclInfo:
-    """Return the wire form of a user's rules."""
+def acl_of(name: str, rules: Iterable[Rule], *, empty_lists: bool = False) -> AclInfo:
+    """Return the wire form of a user's rules; `empty_lists` keeps empty lists of addresses."""
     entries: dict[str, list[PolicyEntry]] = {}
     for rule in rules:
         entry = PolicyEntry(
             resource=rule.resource,
             actions=list(rule.actions),
-            source_ips=list(rule.source_ips) or None,
+            source_ips=list(rule.source_ips) if rule.source_ips or empty_lists else None,
             decision=rule.decision,
         )
         entries.setdefault(rule.policy_type, []).append(entry)
