@@ -32,6 +32,7 @@ def test_start_status_and_stop(fast_try: FastTry) -> None:
     assert len(ids) == 3, shown
     assert ids[0] == "0"
     assert f"Logs: {fast_try.store}/logs" in shown
+    assert f"web console: 127.0.0.1:{int(fast_try.env['NAMESRV_PORT']) + 8}\n" in shown
     next_commands = shown.partition("Next: ")[2]
     assert len(next_commands.strip().splitlines()) == 3
     for word in ("sendMessage", "kill-leader", "stop"):

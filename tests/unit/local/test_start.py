@@ -1,5 +1,7 @@
 """`ledgermq start` beside running nodes, without a process."""
 
+import socket
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -7,6 +9,7 @@ import pytest
 from ledgermq.local.cluster import Cluster, cluster
 from ledgermq.local.cluster.settings import Settings
 from ledgermq.local.commands import start
+from tests.support.cluster import reserve_port
 
 
 @pytest.mark.parametrize("stays_missing", [False, True])
@@ -27,3 +30,15 @@ def test_shows_the_cluster_once_the_restarted_node_is_connected(
         monkeypatch.setattr(cluster, "_LINKS_S", 0.05)
     start._start(Settings(tmp_path), is_proxied=False)
     assert shown == [stays_missing]
+
+
+@pytest.mark.parametrize("user", ["nobody", "another program", "a broker"])
+def test_the_port_for_consoles_is_opened_only_if_it_is_free(tmp_path: Path, user: str) -> None:
+    port = reserve_port()
+    settings = Settings(tmp_path, namesrv_port=port - 8)
+    local = Cluster(replace(settings, broker_port=port + 2) if user == "a broker" else settings)
+    [node] = local.name_servers
+    node.conf.parent.mkdir()
+    with socket.create_server(("127.0.0.1", port if user == "another program" else 0)):
+        local._write_conf(node)
+    assert f"toolsListenPort={port if user == 'nobody' else 0}\n" in node.conf.read_text()

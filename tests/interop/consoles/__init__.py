@@ -1,0 +1,1 @@
+"""Tests with the calls that the web consoles of RocketMQ make."""
