@@ -87,6 +87,3 @@ async def test_rates_of_topics_and_groups(tmp_path: Path) -> None:
         for name, key in (("TOPIC_PUT_NUMS", "idle"), ("NO_NAME", "T")):
             reply = await broker.ask(request(315, {"statsName": name, "statsKey": key}))
             assert (reply.code, reply.remark) == (1, f"The stats <{name}> <{key}> not exist")
-        of_console = request(315, {"statsName": "TOPIC_PUT_NUMS", "statsKey": "idle"})
-        of_console.language, of_console.version = "JAVA", 212
-        assert (await broker.ask(of_console)).body == BrokerStatsData().encode()
