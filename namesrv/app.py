@@ -7,12 +7,14 @@ from collections.abc import Callable
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.config.paths import path_of
+from ledgermq.base.errors import CallerError
 from ledgermq.base.net.addresses import join_address
 from ledgermq.base.net.tls.contexts import server_tls
 from ledgermq.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.registry import ProcessorRegistry
+from ledgermq.remoting.security_files import SecurityFiles
 from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
 
@@ -52,6 +54,9 @@ class NamesrvApp:
             now_ms,
         )
         self.access = Access.read(config.file, enabled=config.acl_enable)
+        tls = server_tls(config.tls)
+        files = SecurityFiles(self.access, tls)
+        self.server.security_status = files.status
         registry = ProcessorRegistry()
         processors.register(registry, self.server)
         acl.register(
@@ -65,9 +70,9 @@ class NamesrvApp:
             limits=SharedLimits.of(
                 config.max_partial_request_bytes, config.max_unread_answer_bytes, budget.current()
             ),
-            tls=server_tls(config.tls),
+            tls=tls,
         )
-        self._metrics = MetricsServer(self._figures)
+        self._metrics = MetricsServer(self._figures, files.certificates)
         self._rules_timer: asyncio.TimerHandle | None = None
         self._scan: asyncio.TimerHandle | None = None
 
@@ -91,6 +96,8 @@ class NamesrvApp:
         self.server.kv.load()
         self.server.started_ms = self.server.now_ms()
         [self.port] = await self._listener.start([self.server.config.listen_port])
+        if port := self.server.config.tools_listen_port:
+            await self._open_tools_port(port)
         if port := self.server.config.metrics_prom_exporter_port:
             await self._metrics.start(self.host, port)
         self._schedule_scan()
@@ -107,6 +114,16 @@ class NamesrvApp:
         await self._metrics.close()
         await self._listener.close()
         log.info("name server on port %d stopped", self.port)
+
+    async def _open_tools_port(self, port: int) -> None:
+        """Listen for tools too. A taken port must not keep the name server from serving clients."""
+        try:
+            await self._listener.add_port(port)
+        except CallerError as e:
+            log.warning("toolsListenPort is not open: %s", e)
+            self.server.config.change({"tools_listen_port": 0}, "a taken port")
+        else:
+            log.info("name server listens for tools on %s", join_address(self.host, port))
 
     async def _figures(self) -> Figures:
         table = self.server.table
