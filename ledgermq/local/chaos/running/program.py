@@ -155,14 +155,14 @@ def _environment(cluster: Cluster, folder: Path) -> dict[str, str]:
         "NAMESRV_ADDR": cluster.settings.name_server,
         "ROCKETMQ_ENDPOINT": cluster.settings.endpoint,
         "LEDGERMQ_CHAOS_FOLDER": str(folder),
-        **_without_http_proxy(os.environ, cluster.settings.client_host),
+        **_without_http_proxy(os.environ, "127.0.0.1", cluster.settings.client_host),
     }
 
 
-def _without_http_proxy(env: Mapping[str, str], host: str) -> dict[str, str]:
-    """Return the variable with which HTTP and gRPC libraries connect to a host directly."""
+def _without_http_proxy(env: Mapping[str, str], *direct: str) -> dict[str, str]:
+    """Return the variable with which HTTP and gRPC libraries connect to hosts directly."""
     hosts = [name for name in (env.get("no_proxy") or env.get("NO_PROXY", "")).split(",") if name]
-    return {} if hosts == ["*"] or host in hosts else {"no_proxy": ",".join([*hosts, host])}
+    return {} if hosts == ["*"] else {"no_proxy": ",".join(dict.fromkeys([*hosts, *direct]))}
 
 
 def _nemesis(plan: Plan, cluster: Cluster, aim: Aim, record: RunRecord) -> Nemesis:
