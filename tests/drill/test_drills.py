@@ -65,8 +65,9 @@ def test_the_drills_of_the_readme_lose_nothing(drills: FastTry) -> None:
         )
         drills("start")
 
+        [led] = [name for name, row in rows(drills).items() if row["role"] == "leader"]
         said = drills("partition", "leader").stdout
-        assert "restarting" in said
+        assert ("restarting" in said, f"Cut {led} off" in said) == (True, True), said
         old, (new, pause_s) = re.search(r"Cut (n\d) off", said)[1], re.search(EFFECT, said).groups()
         assert (new != old, 0.5 < float(pause_s) < 10) == (True, True), said
         assert conf.read_text().endswith("# mine\nmaxMessageSize=100000\n")
@@ -79,6 +80,8 @@ def test_the_drills_of_the_readme_lose_nothing(drills: FastTry) -> None:
 
         said = drills("latency", "leader", "100ms").stdout
         assert 200 <= int(re.search(r"A send takes (\d+) ms", said)[1]) < 600, said
+        said = drills("latency", "leader", "60s").stdout
+        assert int(re.search(r"No send was .* A send takes (\d+) ms", said)[1]) < 200, said
         drills("heal")
         paused = re.match(r"Paused (n\d)", said := drills("pause", "leader").stdout)[1]
         assert re.search(EFFECT, said)
@@ -107,6 +110,8 @@ def test_two_groups_and_a_toxiproxy_that_dies(drills: FastTry) -> None:
         assert not any(rows(drills)[name]["fault"] for name in ("n0", "n1", "n2"))
         assert "Your own change stays" in drills("heal").stdout
         assert [toxic["name"] for toxic in link.call("GET", "toxics")] == ["mine"]
+        link.call("DELETE")
+        assert "restart toxiproxy" in drills("partition", "RaftNode01-n0", code=1).stderr
 
         os.kill(rows(drills)["toxiproxy"]["pid"], signal.SIGKILL)
         wait_until(lambda: len(drills.processes()) == 7, 10, "the end of toxiproxy")
@@ -129,6 +134,8 @@ def test_an_interrupted_partition_is_continued(drills: FastTry) -> None:
         first.send_signal(signal.SIGINT)
         assert first.wait(60) == 130
     assert not any(row["fault"] for row in rows(drills).values())
+    drills("kill", "namesrv")
+    assert "do not pass through toxiproxy" in drills("start").stdout
     said = drills("partition", "leader").stdout
     assert re.search(r"restarting n\d( and n\d)? one by one", said)
     assert re.search(EFFECT, said)
