@@ -163,13 +163,11 @@ async def open_connection(
     address: str, make: Callable[[], Connection], tls: ClientTls | None
 ) -> Connection:
     """Connect to "host:port", or to a result of `servers_behind`; raise ConnectError on failure."""
+    target = split_address(address)
+    if target is None:
+        raise ConnectError(address, "an address is host:port, for example 127.0.0.1:9876")
     try:
-        name, place = split_name(address)
-        target = split_address(place)
-        if target is None:
-            raise ValueError("an address is host:port, for example 127.0.0.1:9876")
-        ips = await ips_of(host_to_dial(*target))
-        transport, connection = await _dial(make, name or target[0], ips, target[1], tls)
+        transport, connection = await _dial(make, *target, tls)
     except (OSError, ValueError) as e:
         # ValueError: the text cannot be a host name.
         reason = getattr(e, "strerror", None) or str(e)
@@ -180,18 +178,19 @@ async def open_connection(
 
 
 async def _dial(
-    make: Callable[[], Connection], host: str, ips: list[str], port: int, tls: ClientTls | None
+    make: Callable[[], Connection], host: str, port: int, tls: ClientTls | None
 ) -> tuple[asyncio.Transport, Connection]:
     """Connect to the first address of a host that accepts.
 
     Each attempt has a timeout: the kernel retransmits after increasing pauses, while the next call
     sends its first packet at once.
     """
+    name, host = split_name(host)
     errors: list[OSError] = []
-    for ip in ips:
+    for ip in await ips_of(host_to_dial(host, port)):
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_MS / 1000):
-                return await dial(make, ip, port, host=host, tls=tls)
+                return await dial(make, ip, port, host=name, tls=tls)
         except OSError as e:
             errors.append(e)
     raise errors[0]

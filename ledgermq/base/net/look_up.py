@@ -8,7 +8,7 @@ from typing import Final
 
 from ledgermq.base.clock import mono_ms
 
-from .addresses import join_address, split_address
+from .addresses import join_address, split_address, without_brackets
 
 _MAX_NAMES: Final = 1000
 # When the last look-up of each name began and ended; the end is None while it runs.
@@ -71,8 +71,7 @@ async def servers_behind(address: str) -> list[str]:
     return [f"{place[0]}/{join_address(ip, place[1])}" for ip in chosen]
 
 
-def split_name(address: str) -> tuple[str, str]:
-    """Return the name and "ip:port" of "name/ip:port"; "" and the text for any other."""
-    name, _, rest = address.partition("/")
-    place = split_address(rest)
-    return (name, rest) if place and is_ip(place[0]) else ("", address)
+def split_name(host: str) -> tuple[str, str]:
+    """Return the name and the IP address of "name/ip"; any other host stands for both."""
+    name, _, rest = host.partition("/")
+    return (name, ip) if is_ip(ip := without_brackets(rest)) else (host, host)
