@@ -173,6 +173,35 @@ async def test_every_node_keeps_the_files_behind_a_gap(tmp_path: Path) -> None:
         await until(lambda: not any(app.log.ledger.has_leftovers for app in group.apps.values()))
         for path, data in before.items():
             assert [kept.read_bytes() for kept in path.parent.glob(f"*/{path.name}")] == [data]
+        # The followers' snapshots were of entries that the group has given up.
+        await until(lambda: all(app.log.core.votes for app in group.apps.values()))
+        await group.crash("n0")
+        assert await group.send("T") == 4
+        assert len(await pull_all(group, "T")) == 5
+
+
+@pytest.mark.thorough
+async def test_late_node_keeps_its_intact_log_when_a_snapshot_replaces_it(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=1 << 16) as group:
+        await group.create_topic("T")
+        for _ in range(9):
+            await group.send("T", bytes(20_000))
+        await group.same_metadata()
+        for name in list(group.apps):
+            await group.stop(name)
+        for name in ("n0", "n1"):
+            (group.config(name).dledger_data_dir / f"{1 << 16:020}").unlink()
+        folder = group.config("n2").dledger_data_dir
+        before = {path.name: path.read_bytes() for path in folder.glob("0*")}
+        await group.start("n1")
+        leader = await group.start("n0", bootstrap=True, set_aside=True)
+        for _ in range(24):
+            await group.send("T", bytes(20_000))
+        await leader.log.save_snapshot(await leader.engine.dispatcher._keeper.take())
+        leader.log.move_begin(leader.log.ledger.segment_begins()[-1][1])
+        late = await group.start("n2")
+        await until(lambda: late.log.begin == leader.log.begin)
+        assert {path.name: path.read_bytes() for path in folder.glob("aside-*/*")} == before
 
 
 @pytest.mark.thorough
