@@ -5,6 +5,7 @@ the last good rules.
 """
 
 import logging
+import os
 from collections.abc import Callable, Mapping
 from difflib import get_close_matches
 from pathlib import Path
@@ -79,6 +80,7 @@ class RuleFiles:
             CallerError: a file has a mistake, or there is none.
         """
         self.folder = folder
+        self._subfolders: set[Path] = set()
         self._files = WatchedFiles(
             lambda: files_in(folder), "The rules before this change still apply"
         )
@@ -94,6 +96,9 @@ class RuleFiles:
         return self._files.reload(self._load)
 
     def _load(self) -> None:
+        # `files_in` skips a folder that it may not list, as if its accounts had been removed.
+        for folder in filter(Path.is_dir, self._subfolders):
+            os.scandir(folder).close()
         self.rules = self._read()
         log.info("access rules read: %d accounts", len(self.rules.accounts))
 
@@ -118,6 +123,7 @@ class RuleFiles:
                 f"{self.folder / FILE}: no account and no white address: no client could connect."
                 " Write them as docs/security.md shows"
             )
+        self._subfolders = {path.parent for path in contents} - {self.folder}
         return rules
 
     # --- requests of operators ----------------------------------------------------------------

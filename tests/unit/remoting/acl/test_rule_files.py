@@ -1,6 +1,7 @@
 """plain_acl.yml on the disk: where it is found, mistakes, changes."""
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,26 @@ def test_a_mistake_keeps_the_last_good_rules(
     write_rules(tmp_path, SECOND)
     assert files.reload()
     assert set(files.rules.accounts) == {"second1"}
+
+
+def test_a_folder_that_cannot_be_listed_keeps_its_accounts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(folder: Path) -> None:
+        raise PermissionError(13, "Permission denied", str(folder))
+
+    write_rules(tmp_path)
+    more = write_rules(tmp_path / "acl", SECOND).parent
+    files = RuleFiles(tmp_path)
+    with monkeypatch.context() as unreadable:
+        unreadable.setattr(os, "scandir", refuse)
+        write_rules(tmp_path, RULES + "\n")
+        assert not files.reload()
+    assert str(more) in files.problem
+    shutil.rmtree(more)
+    write_rules(tmp_path)
+    assert files.reload()
+    assert "second1" not in files.rules.accounts
 
 
 def test_a_configmap_is_read_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
