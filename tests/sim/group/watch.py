@@ -133,9 +133,9 @@ class Watch:
                 cut(w, first)
             real_cut(first)
 
-        def reset(begin: Any) -> None:
+        def reset(begin: Any, **how: bool) -> None:
             empties(w, begin.index)
-            real_reset(begin)
+            real_reset(begin, **how)
             self._rules.emptied(w)
             self._wrap_cache()
 
