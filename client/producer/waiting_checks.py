@@ -37,6 +37,7 @@ class _Question:
     connection: Connection
     header: CheckTransactionStateRequest
     message: MessageExt
+    is_answered: bool = False
 
 
 class WaitingChecks:
@@ -91,6 +92,7 @@ class WaitingChecks:
 
     async def _answer(self, question: _Question) -> None:
         outcome = await self._decide(question.message)
+        question.is_answered = True
         if outcome is not None:
             self._send(question, bool(outcome))
 
@@ -99,14 +101,18 @@ class WaitingChecks:
         while self._open:
             due_ms = max(due_ms + RENEW_MS, mono_ms())
             await asyncio.sleep((due_ms - mono_ms()) / 1000)
-            for count, (key, question) in enumerate(list(self._open.items()), 1):
-                if key in self._open:
+            for count, question in enumerate(list(self._open.values()), 1):
+                if not question.is_answered:
                     self._send(question, None)
                 if count % _RENEWED_AT_ONCE == 0:
                     await asyncio.sleep(0)
 
     def _send(self, question: _Question, commit: bool | None) -> None:
-        """Send the outcome; None renews the transaction, which never reopens an ended one."""
+        """Send the outcome; None renews the transaction as a running block does.
+
+        If another producer's check has just rolled it back, a renewal reopens it, and this check
+        decides again.
+        """
         flags = {True: SysFlag.TRANSACTION_COMMIT, False: SysFlag.TRANSACTION_ROLLBACK, None: 0}
         header = question.header
         end = EndTransactionRequest(
@@ -115,7 +121,7 @@ class WaitingChecks:
             commit_log_offset=header.commit_log_offset,
             commit_or_rollback=flags[commit],
             msg_id=header.msg_id or "",
-            from_transaction_check=True,
+            from_transaction_check=commit is not None,
             transaction_id=header.transaction_id,
             lmq_running=commit is None or None,
         )

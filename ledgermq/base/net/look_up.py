@@ -10,6 +10,7 @@ from ledgermq.base.clock import mono_ms
 
 from .addresses import join_address, split_address, without_brackets
 
+SLOW_DNS: Final = "the DNS look-up of"
 _MAX_NAMES: Final = 1000
 # When the last look-up of each name began and ended; the end is None while it runs.
 _times_ms: dict[str, tuple[int, int | None]] = {}
@@ -53,7 +54,7 @@ def slow_look_ups(addresses: Iterable[str], timeout_ms: int) -> str:
         until_ms = now_ms if ended_ms is None else ended_ms
         if 2 * (until_ms - max(began_ms, now_ms - timeout_ms)) >= timeout_ms:
             verb = "has not ended after" if ended_ms is None else "took"
-            slow.append(f"the DNS look-up of {host} {verb} {until_ms - began_ms} ms")
+            slow.append(f"{SLOW_DNS} {host} {verb} {until_ms - began_ms} ms")
     return f" ({', '.join(slow)}; check the resolvers, or use an IP address)" if slow else ""
 
 

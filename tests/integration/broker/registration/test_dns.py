@@ -130,3 +130,13 @@ async def test_a_timeout_names_a_slow_look_up(monkeypatch):
     with pytest.raises(ClientError, match=r"the DNS look-up of slow\.test has not ended after"):
         async with Producer("shop", "slow.test:9876", timeout=0.3) as producer:
             await producer.send("Orders", "1")
+
+
+async def test_doctor_blames_a_slow_resolver_and_not_the_name_server(monkeypatch):
+    async def never(*_, **__):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("ledgermq.process.event_loop.PlainLoop.getaddrinfo", never)
+    monkeypatch.setattr("ledgermq.remoting.client.CONNECT_TIMEOUT_MS", 200)
+    [finding] = (await mqadmin("doctor", "-n", "late.test:9876", "--json")).json
+    assert finding["problem"] == "DNS is too slow for the name server late.test:9876"

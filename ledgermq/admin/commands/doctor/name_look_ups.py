@@ -1,4 +1,4 @@
-"""The finding of `mqadmin doctor` about one host name that stands for several name servers."""
+"""The findings of `mqadmin doctor` about the host names of name servers."""
 
 import asyncio
 from collections.abc import Iterator, Mapping
@@ -46,3 +46,13 @@ def findings(address: str, brokers: Mapping[str, set[str]]) -> Iterator[Finding]
             "Set fetchNameSrvAddrByDnsLookup=true in the brokers' files and restart them one by"
             " one, or list each name server in namesrvAddr. If that key is set, see their logs",
         )
+
+
+def slow_look_up(address: str, error: LedgerMQError) -> Finding:
+    """Return the finding for a name server whose name was not resolved in time."""
+    return Finding(
+        f"DNS is too slow for the name server {address}",
+        "A resolver responds late or not at all, so new connections time out",
+        str(error),
+        "Correct the resolvers in /etc/resolv.conf, or give the name server's IP address",
+    )
