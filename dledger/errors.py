@@ -54,6 +54,10 @@ class DiskFullError(LedgerMQError):
     """The disk is full; nothing was appended, and reads still work."""
 
 
+class SnapshotTooLargeError(DiskFullError):
+    """No follower would accept this snapshot. As on a full disk, the older ones stay."""
+
+
 _NO_ACCESS: Final = "Give the user that runs this node the right to read and write there"
 _ADVICE: Final = {
     errno.EACCES: _NO_ACCESS,
@@ -85,6 +89,7 @@ __all__ = [
     "FencedError",
     "HandshakeError",
     "InvariantError",
+    "SnapshotTooLargeError",
     "StorageError",
     "storage_error",
 ]

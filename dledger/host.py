@@ -7,12 +7,12 @@ import asyncio
 import logging
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from ledgermq.base.clock import lease_ms, wall_ms
 
@@ -22,12 +22,19 @@ from .worker import Worker
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
+# Has the arguments and results of `getaddrinfo`.
+LookUp = Callable[..., Awaitable[Any]]
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def _threads(count: int, name: str) -> Executor:
     return ThreadPoolExecutor(count, thread_name_prefix=name)
+
+
+def look_up_by_loop(*place: Any, **options: Any) -> Awaitable[Any]:
+    """Resolve a name by the running event loop; that of a broker has separate threads for it."""
+    return asyncio.get_running_loop().getaddrinfo(*place, **options)
 
 
 def machine_boot_id() -> str:
@@ -54,6 +61,7 @@ class Host:
         mono_s: monotonic clock in seconds, finer than `mono_ms`; only for latency metrics.
         cpu_s: the CPU time of this process in seconds.
         has_real_files: a library may open files without `disk`; False in simulations.
+        look_up: resolves the host name of a peer.
     """
 
     mono_ms: Callable[[], int] = lease_ms
@@ -67,6 +75,7 @@ class Host:
     mono_s: Callable[[], float] = time.monotonic
     cpu_s: Callable[[], float] = time.process_time
     has_real_files: bool = True
+    look_up: LookUp = look_up_by_loop
 
 
 async def finish_in_thread(threads: Executor, function: Callable[..., T], *args: object) -> T:

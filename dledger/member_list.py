@@ -62,6 +62,10 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
         """Return this list with other records."""
         return msgspec.structs.replace(self, replaced=stores_in(records), moved=moves_in(records))
 
+    def after(self, earlier: "MemberList | None") -> "MemberList":
+        """Return this list as a snapshot keeps it: with the records of the earlier ones."""
+        return self.with_records(merged(earlier.records if earlier else (), self.records))
+
     @property
     def is_logged(self) -> bool:
         """Whether the members are from the log, not from the configuration file."""

@@ -8,15 +8,35 @@ from dataclasses import dataclass
 
 from ledgermq.base.errors import FrameError
 
+from .errors import SnapshotTooLargeError
 from .ids import NodeId
 from .raft.messages import InstallSnapshot, InstallSnapshotReply, PushReply
 from .store.begin import Begin
 from .store.snapshots import Snapshot
 
 PIECE_BYTES = 512 << 10
-# More than any group's metadata. A follower refuses a leader that announces more.
+# More than any group's metadata. No node saves a larger snapshot, or accepts one from a leader.
 MAX_SNAPSHOT_BYTES = 512 << 20
 _REPEAT_MS = 1000
+
+
+def check_saved_size(snapshot: Snapshot) -> None:
+    """Raise `SnapshotTooLargeError` for a snapshot that could not be sent to a follower."""
+    if len(snapshot.payload) > MAX_SNAPSHOT_BYTES:
+        raise SnapshotTooLargeError(
+            f"the snapshot of entry {snapshot.index} has {len(snapshot.payload)} bytes, and the"
+            f" limit is {MAX_SNAPSHOT_BYTES}. It is not saved, and the log grows until the state"
+            " is smaller"
+        )
+
+
+def check_announced_size(message: InstallSnapshot) -> None:
+    """Raise `FrameError` for a snapshot over the limit, which an older release may have saved."""
+    if message.total_bytes > MAX_SNAPSHOT_BYTES:
+        raise FrameError(
+            f"leader {message.sender} sends a snapshot of {message.total_bytes} bytes; this"
+            f" node accepts {MAX_SNAPSHOT_BYTES}"
+        )
 
 
 @dataclass(slots=True)
@@ -70,16 +90,7 @@ class SnapshotReceiver:
         self._data = bytearray()
 
     def take(self, message: InstallSnapshot, payload: bytes) -> int:
-        """Add a piece; return how many bytes have been received.
-
-        Raises:
-            FrameError: the leader announces more than `MAX_SNAPSHOT_BYTES`.
-        """
-        if message.total_bytes > MAX_SNAPSHOT_BYTES:
-            raise FrameError(
-                f"leader {message.sender} sends a snapshot of {message.total_bytes} bytes; this"
-                f" node accepts {MAX_SNAPSHOT_BYTES}"
-            )
+        """Add a piece; return how many bytes have been received."""
         key = (message.sender, message.term, message.session, message.snapshot_index)
         if key != self._key:
             self._key, self._data = key, bytearray()

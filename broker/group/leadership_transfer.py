@@ -14,28 +14,21 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 
-from ledgermq.base.clock import mono_ms
-from ledgermq.base.tasks import cancel_all, wait_up_to
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.registration import Registrar
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.dledger.server import LogServer
+from ledgermq.dledger.waiting import STEP_S, wait_for
 from ledgermq.remoting.bodies.route import ALIAS_LANGUAGES, OWN_LANGUAGE
 
 log = logging.getLogger(__name__)
 
-# Longest wait of a step.
-_STEP_S = 1.5
-# Without a majority for this long no step can succeed; a connection that was reset is back sooner.
-_ALONE_S = 0.3
 _ROUTES_S = 2.0
 _ADDRESS_S = 10.0
 # Longest time for which a producer uses an old route, and some for its requests.
 _OLD_ROUTES_S = 35.0
-# No event reports that time has passed, that a client's host has acknowledged a response, or that
-# another node has disconnected. So a wait polls at this interval.
-_LOOK_S = 0.02
 
 
 class LeadershipTransfer:
@@ -137,29 +130,6 @@ class LeadershipTransfer:
         await self._wait(asking.done, _ROUTES_S)
         await cancel_all(asking)
 
-    async def _wait(self, condition: Callable[[], bool], most_s: float = _STEP_S) -> None:
+    async def _wait(self, condition: Callable[[], bool], most_s: float = STEP_S) -> None:
         members = self._log.members
         await wait_for(condition, self._gate.changed, lambda: members.sees_majority, most_s)
-
-
-async def wait_for(
-    condition: Callable[[], bool],
-    changed: asyncio.Event,
-    can_come: Callable[[], bool],
-    most_s: float = _STEP_S,
-) -> bool:
-    """Wait for `condition`; False after `most_s`, or when `can_come` was false for `_ALONE_S`.
-
-    `changed` is set when `condition` may have changed.
-    """
-    now_ms = mono_ms()
-    end_ms, could_ms = now_ms + int(most_s * 1000), now_ms
-    while not condition():
-        now_ms = mono_ms()
-        if can_come():
-            could_ms = now_ms
-        if now_ms > min(end_ms, could_ms + int(_ALONE_S * 1000)):
-            return False
-        await wait_up_to(_LOOK_S, changed.wait())
-        changed.clear()
-    return True

@@ -11,6 +11,7 @@ from ledgermq.base.errors import FrameError, shortened
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.listening import EVERY_ADDRESS, Listener, listen, stop_listening
 from ledgermq.base.net.tls.gate import TlsGate
+from ledgermq.dledger import forks
 from ledgermq.dledger.ids import NodeId
 
 from . import codec
@@ -90,6 +91,11 @@ class LinkServer:
                 if late or e.errno != errno.EADDRINUSE or await _is_listening(host, port):
                     raise
                 await asyncio.sleep(_PORT_PAUSE_S)
+        for fd in self._listening_fds():
+            forks.keep_from_children(fd)
+
+    def _listening_fds(self) -> list[int]:
+        return [opened.fileno() for server in self._servers for opened in server.sockets]
 
     def _make_wire(self) -> Wire:
         peer: NodeId | None = None
@@ -205,6 +211,8 @@ class LinkServer:
 
     async def close(self) -> None:
         """Stop listening and close every connection."""
+        for fd in self._listening_fds():
+            forks.forget(fd)
         await stop_listening(self._servers)
         if self._gate:
             self._gate.close()

@@ -7,6 +7,7 @@ from typing import cast
 
 from ledgermq.base.errors import FrameError
 from ledgermq.base.net.keepalive import enable_keepalive, reset_when_killed
+from ledgermq.dledger import forks
 
 from . import codec
 from .codec import Frame
@@ -36,6 +37,7 @@ class Wire(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self._problem = ""
         self._aborted = False
+        self._fd = -1
         self.remote = "?"
         self.received_bytes = 0
 
@@ -44,7 +46,10 @@ class Wire(asyncio.Protocol):
         self.transport = transport = cast(asyncio.Transport, transport)
         name = transport.get_extra_info("peername")
         self.remote = f"{name[0]}:{name[1]}" if name else "?"
-        enable_keepalive(transport.get_extra_info("socket"), _UNACKNOWLEDGED_MS)
+        if (opened := transport.get_extra_info("socket")) is not None:
+            enable_keepalive(opened, _UNACKNOWLEDGED_MS)
+            self._fd = opened.fileno()
+            forks.keep_from_children(self._fd)
         if self._aborted:
             transport.abort()
 
@@ -63,6 +68,7 @@ class Wire(asyncio.Protocol):
 
     def connection_lost(self, _exc: Exception | None) -> None:
         """Asyncio: the connection is closed."""
+        forks.forget(self._fd)
         self._on_lost(self._problem)
 
     @property

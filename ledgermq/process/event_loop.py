@@ -3,24 +3,15 @@
 import asyncio
 import os
 import socket
-from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from ledgermq.base.net.acceptor import Acceptor
-from ledgermq.base.threads import in_own_thread
+from ledgermq.base.net.look_up import address_info
 from ledgermq.compiled import wants_pure
-
-# With its defaults, glibc tries three silent DNS servers for 30 s.
-LOOKUP_S: Final = 60.0
 
 
 async def _look_up(_loop: object, *place: Any, **options: Any) -> Any:
-    """`socket.getaddrinfo`, outside the loop's thread pool, which a silent resolver would fill."""
-    try:
-        return await in_own_thread(partial(socket.getaddrinfo, *place, **options), LOOKUP_S)
-    except TimeoutError:
-        problem = f"no response from the DNS resolver within {LOOKUP_S:g} s"
-        raise socket.gaierror(socket.EAI_AGAIN, problem) from None
+    return await address_info(*place, **options)
 
 
 class PlainLoop(asyncio.SelectorEventLoop):

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Sequence
 
 from ledgermq.base.override import override
-from ledgermq.base.replaced_stores import merged
 from ledgermq.dledger.errors import REFILL
 from ledgermq.dledger.member_list import MemberList, Members, decode_list
 
@@ -85,8 +84,7 @@ class LogPart(Part):
             state.leader, stores = _split(op.leader)
             if stores is None:
                 return Change(ChangeKind.NOOP, op.leader)
-            before = state.stores.records if state.stores else ()
-            state.stores = stores.with_records(merged(before, stores.records))
+            state.stores = stores.after(state.stores)
             return Change(ChangeKind.MEMBERS)
         if isinstance(op, MembersPut):
             state.members = MemberList(*entry, op.members)

@@ -4,12 +4,16 @@ import asyncio
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.threads import in_own_thread
 
 from .addresses import join_address, split_address
 
+# With its defaults, glibc tries three silent DNS servers for 30 s.
+LOOKUP_S: Final = 60.0
 _MAX_NAMES: Final = 1000
 # When the last look-up of each name began and ended; the end is None while it runs.
 _times_ms: dict[str, tuple[int, int | None]] = {}
@@ -22,6 +26,15 @@ def is_ip(host: str) -> bool:
             socket.inet_pton(family, host)
             return True
     return False
+
+
+async def address_info(*place: Any, **options: Any) -> Any:
+    """`socket.getaddrinfo`, outside the loop's thread pool, which a silent resolver would fill."""
+    try:
+        return await in_own_thread(partial(socket.getaddrinfo, *place, **options), LOOKUP_S)
+    except TimeoutError:
+        problem = f"no response from the DNS resolver within {LOOKUP_S:g} s"
+        raise socket.gaierror(socket.EAI_AGAIN, problem) from None
 
 
 async def ips_of(host: str) -> list[str]:

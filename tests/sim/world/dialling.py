@@ -77,7 +77,7 @@ class Listener:
 
     def fileno(self) -> int:
         """Return a number for `SimLoop.remove_reader`."""
-        return id(self)
+        return -1
 
     def close(self) -> None:
         """Stop listening."""

@@ -51,7 +51,7 @@ def test_silent_resolver_blocks_neither_other_threads_nor_the_exit(
 ) -> None:
     responds, ended = threading.Event(), []
     monkeypatch.setenv("LEDGERMQ_PURE", pure)
-    monkeypatch.setattr("ledgermq.process.event_loop.LOOKUP_S", 0.1, raising=False)
+    monkeypatch.setattr("ledgermq.base.net.look_up.LOOKUP_S", 0.1)
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_: ended.append(responds.wait(5)))
 
     async def look_up() -> None:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.broker.group import leadership_transfer as hand_over
 from ledgermq.broker.group.leadership_transfer import LeadershipTransfer
+from ledgermq.dledger import waiting as hand_over
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData, ProducerData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode

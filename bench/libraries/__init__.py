@@ -1,0 +1,1 @@
+"""Compares the Raft library `ledgermq.dledger` with hashicorp/raft and PySyncObj."""

@@ -1,0 +1,52 @@
+"""Describes what a group cannot repair by itself; each function returns "" if all is well."""
+
+from .member_list import configured, is_no_majority
+from .server import LogServer
+
+
+def about_copy(node: LogServer) -> str:
+    """Return why a copied store elects no leader."""
+    core, away = node.core, ", ".join(node.members.unreachable)
+    if core.leader is not None or not away or not node.is_unchecked_copy:
+        return ""
+    return (
+        f"no leader: the store of {core.self_id} is a copy, which may lack acknowledged"
+        f" messages, so the election needs all nodes. Start {away}. If that is not possible,"
+        " restart the node with the longest log once with mqbroker --bootstrap"
+    )
+
+
+def about_bootstrap(node: LogServer) -> str:
+    """Return how to continue with this log after too many stores were lost."""
+    core, stranded = node.core, node.ledger.stranded
+    if not core.needs_operator or node.members.is_outdated:
+        return ""
+    # A removed node is not in its own list.
+    places = {core.self_id: node.config.members[core.self_id]}
+    places |= {i: (member.host, member.port) for i, member in node.members.now.items()}
+    rest = ""
+    if stranded and stranded.begin:
+        rest = ". It lacks only its oldest log files, and continues with all the others"
+    elif stranded and stranded.first.log_index <= node.ledger.marks.mark.index:
+        rest = (
+            f". It refuses that without --set-aside, because the group would lose the entries"
+            f" {stranded.first.log_index} to {stranded.last} behind the damage"
+        )
+    return (
+        "no leader: too many nodes of this group have an empty or damaged store. Bring their"
+        " disks back, and start a node whose removal was interrupted. If that is not possible,"
+        f" restart all nodes with dLegerPeers={configured(places).text}, and last"
+        f" {core.self_id}, which has the longest log, once with mqbroker --bootstrap{rest}"
+    )
+
+
+def about_peers(node: LogServer) -> str:
+    """Return why the configuration names too few members."""
+    config, members = node.config, node.members
+    if not is_no_majority(len(config.members), len(members.voters)):
+        return ""
+    return (
+        f"dLegerPeers of {config.raft.self_id} names {len(config.members)} of the group's"
+        f" {len(members.voters)} members: after the loss of its disk, it could start a second"
+        f" group. Write dLegerPeers={members.newest.text} into its file, and restart it"
+    )

@@ -1,0 +1,1 @@
+"""`Node`, as a program uses it."""
