@@ -3,11 +3,12 @@
 import re
 import tomllib
 from pathlib import Path
+from types import ModuleType
 
 import jinja2
 
 import ledgermq
-from ledgermq import testing
+from ledgermq import dledger, testing
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client import sync
 
@@ -23,9 +24,9 @@ def variables() -> dict[str, dict[str, dict[str, str]]]:
     return tomllib.loads((HERE / "variables.toml").read_text("utf-8"))
 
 
-def _summaries(*, errors: bool) -> dict[str, str]:
+def _summaries(module: ModuleType = ledgermq, *, errors: bool) -> dict[str, str]:
     """Return the first docstring line of each public exception, or of each other public class."""
-    classes = {name: getattr(ledgermq, name) for name in ledgermq.__all__ if name[0].isupper()}
+    classes = {name: getattr(module, name) for name in module.__all__ if name[0].isupper()}
     return {
         name: cls.__doc__.partition("\n")[0]
         for name, cls in classes.items()
@@ -49,6 +50,7 @@ def generated_files() -> dict[Path, str]:
         "metrics": metrics.collect(),
         "variables": variables(),
         "summaries": _summaries,
+        "raft": dledger,
         "api": {"ledgermq": ledgermq.__all__, "sync": sync.__all__, "testing": testing.__all__},
     }
     files = {}

@@ -43,13 +43,14 @@ plugins:
 nav:
   - Getting started: [index.md, installation.md, quickstart.md]
   - Guides:
-      - Programs: [python.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, drills.md, chaos.md]
+      - Programs: [python.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, drills.md, chaos.md, raft.md]
       - Clusters:
           [deploy.md, containers.md, security.md, failover.md, relay.md, operate.md, scale.md,
            archive.md, site-loss.md, migrate.md, troubleshooting.md]
   - Concepts: [concepts.md, guarantees.md, performance.md]
   - Reference:
-      [reference/commands.md, reference/python-api.md, config.md, reference/environment.md,
+      [reference/commands.md, reference/python-api.md, reference/raft-api.md,
+       config.md, reference/environment.md,
        reference/metrics.md, reference/limits.md, reference/topics.md, reference/python-clients.md,
        reference/keys.md, reference/lite-topics.md, reference/leases.md, reference/clients.md,
        reference/failover.md, reference/consumer-health.md,

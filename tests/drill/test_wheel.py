@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.drill import raft_guide
 from tests.drill.fast_try import ROOT, FastTry, copy_of_the_tree
 from tests.support import wait_until
 from tests.test_tidy import PACKAGES
@@ -115,6 +116,13 @@ def test_installed_broker_uses_compiled_functions_by_default(
         [python, "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=True
     ).stdout
     assert shown.startswith(mode)
+
+
+def test_programs_of_the_raft_guide_survive_a_kill_of_each_node(
+    python: Path, users_folder: Path
+) -> None:
+    raft_guide.check_dictionary(python, users_folder)
+    raft_guide.check_one_active(python, users_folder)
 
 
 @pytest.mark.parametrize("compiler", ["false", "no-such-compiler"])

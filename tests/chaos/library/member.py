@@ -68,8 +68,8 @@ class Member:
 
 async def main(name: str, peers: dict[str, str], folder: str, port: int, planted: str) -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    if planted:
-        setattr(*PLANTED[planted])
+    for wrong in PLANTED[planted] if planted else ():
+        setattr(*wrong)
     member = Member(name, peers, Path(folder))
     terminated = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)

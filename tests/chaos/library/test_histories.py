@@ -29,8 +29,8 @@ def test_histories_are_linearizable(tmp_path: Path, faults: int, calls: int) -> 
     ("planted", "kind", "faults"),
     [
         ("stale-reads", "isolate", 3),
-        ("no-deduplication", "deafen", 8),
-        ("early-retries", "kill", 16),
+        ("blind-retries", "deafen", 8),
+        ("early-retries", "kill", 64),
     ],
 )
 def test_porcupine_finds_a_planted_fault(

@@ -7,10 +7,12 @@ from ledgermq.dledger.raft.effects import (
     Fetch,
     Role,
     RoleChanged,
+    Send,
     SendPush,
 )
 from ledgermq.dledger.raft.events import (
     Appended,
+    CommitAwaited,
     Durable,
     Fetched,
     LinkDown,
@@ -328,3 +330,12 @@ def test_heartbeat_contains_the_commit_index():
     m, _ = synced()
     m.tick(150)
     assert [h.commit for h in m.sent(Heartbeat)] == [0, 0]
+
+
+def test_awaited_commit_repeats_the_last_heartbeat_to_those_followers_only():
+    m, _ = leader()
+    m.deadline()
+    last, lease_ms = m.sent(Heartbeat)[-1], m.core.lease_until_ms
+    m.step(CommitAwaited((N0, N2)))
+    assert m.effects == (Send(N2, Heartbeat(N0, m.core.term, m.core.commit, last.seq)),)
+    assert m.core.lease_until_ms == lease_ms

@@ -121,7 +121,7 @@ async def test_members_are_replaced_added_and_removed(tmp_path):
         assert nodes["d"].status().voters == (one, "d")
 
 
-@pytest.mark.parametrize("alone", [False, pytest.param(True, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("alone", [True, pytest.param(False, marks=pytest.mark.thorough)])
 async def test_group_recovers_from_its_last_store(tmp_path, alone):
     async with Nodes(tmp_path, **SMALL_FILES) as nodes:
         count = await fill(nodes["c"])
@@ -129,7 +129,9 @@ async def test_group_recovers_from_its_last_store(tmp_path, alone):
         if alone:
             nodes.peers = {"c": nodes.peers["c"]}
         else:
-            await nodes.open("a"), await nodes.open("b")
+            await nodes["c"].close()  # as a leader, it would start to fill the others
+            for name in "cab":
+                await nodes.open(name)
             advice = (
                 f"peers={nodes.peers}, and last c, which has the longest log, once with recover"
             )

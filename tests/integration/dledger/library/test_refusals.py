@@ -1,6 +1,7 @@
 """Wrong arguments, limits, full disks, other stores, and strangers."""
 
 import asyncio
+import errno
 import re
 import tarfile
 from pathlib import Path
@@ -23,6 +24,11 @@ from tests.support.certificates import Authority
 from .nodes import SMALL_FILES, Nodes, Sum, fill, new_address
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "data"
+
+
+def fill_disk(disk):
+    """The small state files are written in place, and need no room."""
+    disk.fail("pwrite", errno.ENOSPC, path="/data/")
 
 
 class Asynchronous(Sum):
@@ -130,14 +136,14 @@ async def test_snapshot_over_the_limit_is_refused_and_the_log_stays(tmp_path, mo
 async def test_full_disk_of_the_leader_refuses_a_call_and_another_node_leads(tmp_path):
     async with Nodes(tmp_path) as nodes:
         leader, one, _ = await nodes.roles()
-        nodes.disks[leader].room = 0
+        fill_disk(nodes.disks[leader])
         with pytest.raises(DiskFull, match=f"the disk of the leader {leader} is full"):
             await nodes[one].submit(b"100")
         assert await nodes[one].submit(b"1") == 1
         with pytest.raises(DiskFull, match=f"{tmp_path / leader}.*no room left"):
             await nodes[leader].submit(b"100")
         assert "no room left" in str(nodes[leader].status().problems)
-        nodes.disks[leader].room = None
+        nodes.disks[leader].repair()
         await nodes.roles()
         assert await nodes[leader].submit(b"1") == 2
 
@@ -148,12 +154,12 @@ async def test_group_with_only_full_disks_refuses_calls_until_there_is_room(tmp_
     async with Nodes(tmp_path, names=names) as nodes:
         node = nodes[(await nodes.roles())[-1]]
         for disk in nodes.disks.values():
-            disk.room = 0
+            fill_disk(disk)
         for _ in range(3):
             with pytest.raises(DiskFull):
                 await node.submit(b"100")
         for disk in nodes.disks.values():
-            disk.room = None
+            disk.repair()
         await nodes.roles()
         assert await node.submit(b"1") == 1
 

@@ -1,7 +1,7 @@
 """The rules for forwarding and retries; tests/sim/library runs them under faults."""
 
 from ledgermq.dledger.embedded import proposals
-from ledgermq.dledger.embedded.proposals import Batch, Call, Inbox, NoRoom, Outbox
+from ledgermq.dledger.embedded.proposals import Batch, Call, Gap, Inbox, NoRoom, Outbox
 
 
 def outbox_with(*sizes, token=None):
@@ -25,8 +25,9 @@ def test_leader_drops_repetitions_gaps_and_other_terms():
     first, _ = outbox.next_batch()
     add(outbox, 1)
     second, _ = outbox.next_batch()
-    taken = [(second, 1), (first, 2), (first, 1), (first, 1), (second, 1)]
-    assert [numbers(inbox.take(*one)) for one in taken] == [[], [], [1, 2], [], [3]]
+    assert inbox.take(second, 1) == Gap(7, second.attempt)
+    taken = [(first, 2), (first, 1), (first, 1), (second, 1)]
+    assert [numbers(inbox.take(*one)) for one in taken] == [[], [1, 2], [], [3]]
 
 
 def test_calls_go_to_a_new_leader_only_after_an_entry_of_its_term():
@@ -75,19 +76,36 @@ def test_snapshot_hides_only_the_sent_calls():
     assert numbers(outbox.next_batch()[0].calls) == [2]
 
 
-def test_slow_leader_gets_few_repetitions_of_few_bytes():
-    outbox, sent = outbox_with(4 << 20, *[10] * 5000), []
-    for now_ms in range(0, 10_000, 50):
+def batches_within(outbox, end_ms):
+    batches = []
+    for now_ms in range(0, end_ms, 50):
         assert outbox.on_tick(now_ms) == []
         while outbox.is_due(1):
-            sent += numbers(outbox.next_batch()[0].calls)
-    assert sent == [1] * 9
+            batches.append(outbox.next_batch()[0])
+    return batches
+
+
+def test_slow_leader_gets_probes_and_no_repetitions():
+    outbox = outbox_with(4 << 20, *[10] * 5000)
+    batches = batches_within(outbox, 10_000)
+    assert [call[0] for batch in batches for call in batch.calls] == list(range(1, 5002))
+    assert (batches[-1].after, batches[-1].calls) == (5001, [])
     assert len(outbox.on_tick(60_000)) == 5001
+
+
+def test_lost_calls_are_repeated_once_for_all_probes_that_show_the_loss():
+    outbox, inbox, repeated = outbox_with(1, 1), Inbox(), []
+    _lost, *probes = batches_within(outbox, 1000)
+    assert len(probes) == 4
+    for probe in probes:
+        outbox.on_gap(inbox.take(probe, 1))
+        repeated += batches_within(outbox, 50)
+    assert [numbers(batch.calls) for batch in repeated] == [[1, 2]]
 
 
 def test_leader_remembers_a_limited_number_of_origins(monkeypatch):
     monkeypatch.setattr(proposals, "MAX_ORIGINS", 1)
     inbox, calls = Inbox(), [(1, 0, b"")]
-    inbox.take(Batch(1, 7, 0, calls), 1)
-    rooms = [inbox.has_room(Batch(term, at, 0, calls)) for term, at in ((1, 7), (1, 8), (2, 8))]
+    inbox.take(Batch(1, 7, 0, 0, calls), 1)
+    rooms = [inbox.has_room(Batch(term, at, 0, 0, calls)) for term, at in ((1, 7), (1, 8), (2, 8))]
     assert rooms == [True, False, True]
