@@ -52,8 +52,9 @@ def _peak_mb(pid: int) -> float:
 
 def _pysyncobj(in_flight: int, seconds: float) -> float:
     options = f"--in-flight={in_flight}", f"--seconds={seconds}"
+    # It logs thousands of errors in a healthy group.
     command = [sys.executable, "-m", "bench.raft_pysyncobj", *options]
-    return float(json.loads(subprocess.check_output(command))["per_s"])
+    return float(json.loads(subprocess.check_output(command, stderr=subprocess.DEVNULL))["per_s"])
 
 
 @click.command(help=__doc__)
