@@ -25,17 +25,15 @@ def test_histories_are_linearizable(tmp_path: Path, faults: int, calls: int) -> 
     assert report.snapshots_installed
 
 
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
-    ("planted", "kind", "faults"),
-    [
-        ("stale-reads", "isolate", 3),
-        ("blind-retries", "deafen", 8),
-        ("early-retries", "kill", 64),
-    ],
+    ("planted", "kind"),
+    [("stale-reads", "isolate"), ("blind-retries", "deafen"), ("early-retries", "kill")],
 )
-def test_porcupine_finds_a_planted_fault(
-    tmp_path: Path, planted: str, kind: str, faults: int
-) -> None:
-    report = run(tmp_path, seed=1, faults=faults, calls=0, kinds=[kind], planted=planted)
-    print(report)
-    assert "Illegal" in report.registers
+def test_porcupine_finds_a_planted_fault(tmp_path: Path, planted: str, kind: str) -> None:
+    """Whether a wrong rule shows in a history depends on the timing, so it gets several runs."""
+    reports = (
+        run(tmp_path / str(seed), seed, faults=8, calls=0, kinds=[kind], planted=planted)
+        for seed in range(20)
+    )
+    assert any("Illegal" in report.registers for report in reports)

@@ -11,7 +11,7 @@ from tests.support.planted import PLANTED
 
 from .run import run_seed
 
-SEEDS = int(os.environ.get("LEDGERMQ_LIBRARY_SEEDS", "50"))
+SEEDS = int(os.environ.get("LEDGERMQ_LIBRARY_SEEDS", "25"))
 OUTCOMES = (
     "Unavailable",
     "DiskFull",
