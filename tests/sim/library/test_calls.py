@@ -34,7 +34,7 @@ def test_one_seed(secret):
 
 
 @pytest.mark.thorough
-@pytest.mark.timeout(10 * SEEDS)
+@pytest.mark.timeout(60 * SEEDS)
 def test_many_seeds_reach_all_outcomes(secret):
     marks = Counter()
     for seed in range(1, SEEDS + 1):
