@@ -22,11 +22,11 @@ class Run:
         self._peers = {name: f"{world.machine(name).host}:7001" for name in "abc"}
         self._programs: dict[str, Program] = {}
 
-    def run(self) -> Counter[str]:
+    def run(self, faults: int) -> Counter[str]:
         """Return the marks; raise `ViolationError` for a broken promise."""
         world, rng = self._world, self._world.rng
         self._recover()
-        for _ in range(FAULTS):
+        for _ in range(faults):
             for name in rng.sample(sorted(_FAULTS), rng.choice((1, 1, 2))):
                 victim = rng.choice([self._leader(), rng.choice("abc")])
                 if self._programs[victim].process.running:
@@ -133,7 +133,7 @@ _FAULTS: dict[str, Callable[[Run, str], object]] = {
 }
 
 
-def run_seed(seed: int, secret: Path) -> Counter[str]:
+def run_seed(seed: int, secret: Path, faults: int = FAULTS) -> Counter[str]:
     """Run one seed; `secret` is a file with the group's secret."""
     with World(seed) as world:
-        return Run(world, secret).run()
+        return Run(world, secret).run(faults)

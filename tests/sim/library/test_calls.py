@@ -30,7 +30,9 @@ def secret(tmp_path, monkeypatch):
 
 
 def test_one_seed(secret):
-    assert run_seed(int(os.environ.get("LEDGERMQ_SIM_SEED", "0"), 0), secret)["applied"] > 100
+    given = os.environ.get("LEDGERMQ_SIM_SEED")
+    marks = run_seed(int(given, 0), secret) if given else run_seed(0, secret, faults=3)
+    assert marks["applied"] > 100
 
 
 @pytest.mark.thorough

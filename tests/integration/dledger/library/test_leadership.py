@@ -58,6 +58,7 @@ async def test_job_ends_before_a_transfer_or_a_close_and_its_token_is_refused(tm
         assert await nodes[other].submit(b"0") == 1
 
 
+@pytest.mark.thorough
 async def test_job_may_return_raise_or_transfer(tmp_path):
     async with Nodes(tmp_path) as nodes:
         leader, one, _ = await nodes.roles()
@@ -121,7 +122,8 @@ async def test_members_are_replaced_added_and_removed(tmp_path):
         assert nodes["d"].status().voters == (one, "d")
 
 
-@pytest.mark.parametrize("alone", [True, pytest.param(False, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("alone", [True, False])
+@pytest.mark.thorough
 async def test_group_recovers_from_its_last_store(tmp_path, alone):
     async with Nodes(tmp_path, **SMALL_FILES) as nodes:
         count = await fill(nodes["c"])

@@ -68,6 +68,7 @@ async def test_snapshots_bound_the_log_and_fill_a_wiped_node(tmp_path):
         assert len(list((tmp_path / leader / "data").iterdir())) <= 2
 
 
+@pytest.mark.thorough
 async def test_large_entries_cause_snapshots_before_their_number_does(tmp_path):
     async with Nodes(tmp_path, names="a", file_bytes=64 << 10) as nodes:
         count = await fill(nodes["a"])
@@ -118,6 +119,7 @@ async def test_exception_in_apply_stops_the_nodes_and_loses_nothing(tmp_path):
 
 
 @pytest.mark.traceback(r"(snapshot|restore)\(\) .* has raised")
+@pytest.mark.thorough
 async def test_failures_of_snapshot_and_restore_name_the_method(tmp_path):
     peers, machine = {"a": new_address()}, Sum()
     async with Node("a", peers, tmp_path, machine, snapshot_every=1) as node:

@@ -93,6 +93,7 @@ async def line_of(process):
     return (await asyncio.to_thread(process.stdout.readline)).strip()
 
 
+@pytest.mark.thorough
 async def test_forked_worker_keeps_neither_store_nor_port_nor_connections(tmp_path):
     nodes = Nodes(tmp_path, None)
     async with leading_process(nodes, "fork") as process:

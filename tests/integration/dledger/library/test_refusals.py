@@ -94,6 +94,7 @@ async def test_wrong_call_is_refused_and_stores_nothing(tmp_path, monkeypatch):
         await node.append(b"")
 
 
+@pytest.mark.thorough
 async def test_store_or_port_of_another_node_is_refused(tmp_path):
     async with Nodes(tmp_path, names="a") as nodes:
         with pytest.raises(NodeStopped, match=r"in use by another process.* a folder of its own"):
@@ -119,6 +120,7 @@ async def test_store_of_a_broker_is_refused_and_stays_as_it_is(tmp_path):
     assert sorted(tmp_path.rglob("*")) == before
 
 
+@pytest.mark.thorough
 async def test_snapshot_over_the_limit_is_refused_and_the_log_stays(tmp_path, monkeypatch):
     monkeypatch.setattr(snapshot_transfer, "MAX_SNAPSHOT_BYTES", 1000)
     async with Nodes(tmp_path, names="a", **SMALL_FILES) as nodes:
@@ -133,6 +135,7 @@ async def test_snapshot_over_the_limit_is_refused_and_the_log_stays(tmp_path, mo
         assert node.status().problems == ()
 
 
+@pytest.mark.thorough
 async def test_full_disk_of_the_leader_refuses_a_call_and_another_node_leads(tmp_path):
     async with Nodes(tmp_path) as nodes:
         leader, one, _ = await nodes.roles()
@@ -164,6 +167,7 @@ async def test_group_with_only_full_disks_refuses_calls_until_there_is_room(tmp_
         assert await node.submit(b"1") == 1
 
 
+@pytest.mark.thorough
 async def test_node_with_another_secret_is_refused(tmp_path, caplog):
     for name in ("right", "wrong"):
         (tmp_path / name).write_text(name * 8)
@@ -176,7 +180,13 @@ async def test_node_with_another_secret_is_refused(tmp_path, caplog):
         assert await nodes["a"].submit(b"1") == 1
 
 
-@pytest.mark.parametrize("kind", ["another CA", "another host", "no TLS"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "no TLS",
+        *(pytest.param(k, marks=pytest.mark.thorough) for k in ("another CA", "another host")),
+    ],
+)
 async def test_tls_admits_only_nodes_with_a_certificate_for_their_host(tmp_path, caplog, kind):
     def files(ca, name, **more):
         path = ca.issue(name, **more)
