@@ -90,6 +90,7 @@ async def test_without_a_majority_the_job_ends_and_errors_tell_the_outcome(tmp_p
         assert await node.submit(b"0") == 1
 
 
+@pytest.mark.thorough
 async def test_new_group_says_that_it_needs_all_members(tmp_path):
     nodes = Nodes(tmp_path)
     async with asyncio.timeout(30):
@@ -99,6 +100,7 @@ async def test_new_group_says_that_it_needs_all_members(tmp_path):
     await nodes.__aexit__()
 
 
+@pytest.mark.thorough
 async def test_members_are_replaced_added_and_removed(tmp_path):
     async with Nodes(tmp_path, **SMALL_FILES) as nodes:
         leader, one, old = await nodes.roles()

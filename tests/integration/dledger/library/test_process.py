@@ -53,7 +53,9 @@ def test_import_of_node_loads_no_broker_client_or_protobuf():
     assert not [name for name in loaded if name.startswith(("google", "grpc"))]
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+@pytest.mark.parametrize(
+    "host", ["127.0.0.1", pytest.param("localhost", marks=pytest.mark.thorough)]
+)
 async def test_busy_default_threads_do_not_delay_connections(tmp_path, host):
     loop, done = asyncio.get_running_loop(), threading.Event()
     loop.set_default_executor(ThreadPoolExecutor(1))
