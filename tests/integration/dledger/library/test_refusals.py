@@ -167,6 +167,18 @@ async def test_group_with_only_full_disks_refuses_calls_until_there_is_room(tmp_
         assert await node.submit(b"1") == 1
 
 
+async def test_removal_frees_files_on_a_disk_without_room_for_a_snapshot(tmp_path):
+    async with Nodes(tmp_path, machine=None, names="a", **SMALL_FILES) as nodes:
+        node = nodes["a"]
+        await asyncio.gather(*(node.append(bytes(30_000)) for _ in range(8)))
+        await until(lambda: node._replica.server.snapshots.newest)
+        first = min((tmp_path / "a" / "data").iterdir())
+        nodes.disks["a"].fail("pwrite", errno.ENOSPC, path="/snapshot/")
+        await node.append(b"")
+        await node.remove_before(await node.append(b""))
+        await until(lambda: not first.exists())
+
+
 @pytest.mark.thorough
 async def test_node_with_another_secret_is_refused(tmp_path, caplog):
     for name in ("right", "wrong"):
