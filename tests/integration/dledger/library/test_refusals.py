@@ -167,6 +167,17 @@ async def test_group_with_only_full_disks_refuses_calls_until_there_is_room(tmp_
         assert await node.submit(b"1") == 1
 
 
+@pytest.mark.thorough
+async def test_idle_node_saves_its_snapshot_when_the_disk_has_room_again(tmp_path):
+    async with Nodes(tmp_path, names="a", **SMALL_FILES) as nodes:
+        node = nodes["a"]
+        nodes.disks["a"].fail("pwrite", errno.ENOSPC, path="/snapshot/")
+        await asyncio.gather(*(node.append(b"1") for _ in range(50)))
+        await until(lambda: node.status().problems)
+        nodes.disks["a"].repair()
+        await until(lambda: not node.status().problems)
+
+
 async def test_removal_frees_files_on_a_disk_without_room_for_a_snapshot(tmp_path):
     async with Nodes(tmp_path, machine=None, names="a", **SMALL_FILES) as nodes:
         node = nodes["a"]
