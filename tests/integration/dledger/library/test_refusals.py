@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import functools
 import re
 import tarfile
 from pathlib import Path
@@ -36,6 +37,14 @@ class Asynchronous(Sum):
         return entry
 
 
+class Decorated(Sum):
+    """Its `restore` would return a coroutine, and leave the state empty."""
+
+    @functools.wraps(Asynchronous.apply)
+    def restore(self, data):
+        return Asynchronous.apply(self, data)
+
+
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
@@ -54,6 +63,7 @@ class Asynchronous(Sum):
         ({"machine": {}}, "needs the method apply"),
         ({"machine": Sum}, "Pass an object"),
         ({"machine": Asynchronous()}, "without async"),
+        ({"machine": Decorated()}, "restore, without async"),
         ({"election_timeout": 1000}, "seconds from 0.1 to 60"),
         ({"file_bytes": 1e6}, "a whole number"),
         ({"snapshot_every": 0}, "snapshot_every is 0"),
