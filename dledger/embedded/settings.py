@@ -5,6 +5,7 @@ import socket
 from collections.abc import Mapping
 from dataclasses import replace
 from os import PathLike, fspath
+from os.path import isfile
 from pathlib import Path
 from typing import Literal
 
@@ -103,6 +104,8 @@ def server_config(
         )
     if not isinstance(folder, str | PathLike) or not fspath(folder):
         raise UsageError(f"folder is {folder!r}. Pass the path of this node's store")
+    if isfile(folder):  # noqa: PTH113 - unlike Path.is_file, it raises no error
+        raise UsageError(f"{folder} is a file. Pass a folder for this node's store")
     places = dict(checked_member(*peer) for peer in peers.items())
     if len({*places.values()}) < len(places):
         raise UsageError(f"two of the peers {dict(peers)} have the same address. Correct one")

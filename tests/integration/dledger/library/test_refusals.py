@@ -57,6 +57,7 @@ class Decorated(Sum):
         ({"peers": {"a": "[::1]:1", "b": "192.0.2.1:1"}}, "with secret_file or tls"),
         ({"listen_host": "0.0.0.0"}, "with secret_file or tls"),
         ({"folder": None}, "folder is None"),
+        ({"folder": __file__}, "is a file"),
         ({"secret_file": "missing"}, "openssl rand"),
         ({"tls": True}, r"Pass Tls\("),
         ({"tls": Tls(cert_file="x", key_file="x", ca_file="x")}, "^cert_file: .* cannot be read"),
