@@ -189,6 +189,15 @@ async def test_idle_node_saves_its_snapshot_when_the_disk_has_room_again(tmp_pat
         await until(lambda: not node.status().problems)
 
 
+async def test_removal_without_room_for_the_first_snapshot_stops_no_node(tmp_path):
+    async with Nodes(tmp_path, machine=None, names="a") as nodes:
+        node = nodes["a"]
+        nodes.disks["a"].fail("pwrite", errno.ENOSPC, path="/snapshot/")
+        await node.remove_before(await node.append(b""))
+        await until(lambda: node.status().problems)
+        await node.sync()
+
+
 async def test_removal_frees_files_on_a_disk_without_room_for_a_snapshot(tmp_path):
     async with Nodes(tmp_path, machine=None, names="a", **SMALL_FILES) as nodes:
         node = nodes["a"]
