@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import functools
 import re
 import tarfile
 from pathlib import Path
@@ -36,6 +37,14 @@ class Asynchronous(Sum):
         return entry
 
 
+class Decorated(Sum):
+    """Its `restore` would return a coroutine, and leave the state empty."""
+
+    @functools.wraps(Asynchronous.apply)
+    def restore(self, data):
+        return Asynchronous.apply(self, data)
+
+
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
@@ -48,12 +57,14 @@ class Asynchronous(Sum):
         ({"peers": {"a": "[::1]:1", "b": "192.0.2.1:1"}}, "with secret_file or tls"),
         ({"listen_host": "0.0.0.0"}, "with secret_file or tls"),
         ({"folder": None}, "folder is None"),
+        ({"folder": __file__}, "is a file"),
         ({"secret_file": "missing"}, "openssl rand"),
         ({"tls": True}, r"Pass Tls\("),
         ({"tls": Tls(cert_file="x", key_file="x", ca_file="x")}, "^cert_file: .* cannot be read"),
         ({"machine": {}}, "needs the method apply"),
         ({"machine": Sum}, "Pass an object"),
         ({"machine": Asynchronous()}, "without async"),
+        ({"machine": Decorated()}, "restore, without async"),
         ({"election_timeout": 1000}, "seconds from 0.1 to 60"),
         ({"file_bytes": 1e6}, "a whole number"),
         ({"snapshot_every": 0}, "snapshot_every is 0"),
@@ -165,6 +176,38 @@ async def test_group_with_only_full_disks_refuses_calls_until_there_is_room(tmp_
             disk.repair()
         await nodes.roles()
         assert await node.submit(b"1") == 1
+
+
+@pytest.mark.thorough
+async def test_idle_node_saves_its_snapshot_when_the_disk_has_room_again(tmp_path):
+    async with Nodes(tmp_path, names="a", **SMALL_FILES) as nodes:
+        node = nodes["a"]
+        nodes.disks["a"].fail("pwrite", errno.ENOSPC, path="/snapshot/")
+        await asyncio.gather(*(node.append(b"1") for _ in range(50)))
+        await until(lambda: node.status().problems)
+        nodes.disks["a"].repair()
+        await until(lambda: not node.status().problems)
+
+
+async def test_removal_without_room_for_the_first_snapshot_stops_no_node(tmp_path):
+    async with Nodes(tmp_path, machine=None, names="a") as nodes:
+        node = nodes["a"]
+        nodes.disks["a"].fail("pwrite", errno.ENOSPC, path="/snapshot/")
+        await node.remove_before(await node.append(b""))
+        await until(lambda: node.status().problems)
+        await node.sync()
+
+
+async def test_removal_frees_files_on_a_disk_without_room_for_a_snapshot(tmp_path):
+    async with Nodes(tmp_path, machine=None, names="a", **SMALL_FILES) as nodes:
+        node = nodes["a"]
+        await asyncio.gather(*(node.append(bytes(30_000)) for _ in range(8)))
+        await until(lambda: node._replica.server.snapshots.newest)
+        first = min((tmp_path / "a" / "data").iterdir())
+        nodes.disks["a"].fail("pwrite", errno.ENOSPC, path="/snapshot/")
+        await node.append(b"")
+        await node.remove_before(await node.append(b""))
+        await until(lambda: not first.exists())
 
 
 @pytest.mark.thorough
