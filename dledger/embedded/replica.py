@@ -230,6 +230,8 @@ class Replica:
             needed and f"this election needs all members, as in a new group. Start {needed}",
             core.leader is None and "this node knows no leader",
             *(f"there is no connection to {place}" for place in members.unreachable),
+            bool(members.unreachable)
+            and "if a node runs, the log says why it is not connected, such as another secret",
             core.standing is not Standing.MEMBER
             and "this node has no vote until a leader has brought it up to date",
             self.calls.full_disk,

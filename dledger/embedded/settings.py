@@ -30,7 +30,7 @@ from .wording import reworded
 
 MIN_FILE_BYTES, MAX_FILE_BYTES = 64 << 10, 1 << 30
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
-# No broker's group has this name, so a broker refuses these nodes and their stores.
+# No broker's group has this name, so brokers and these nodes refuse each other.
 _GROUP = "ledgermq.dledger.Node"
 # An empty file whose name has the version of the store.
 _MARK = "node-1"
@@ -46,17 +46,23 @@ def check_number(name: str, value: object, low: float, high: float, *, whole: bo
         raise UsageError(f"{name} is {value!r}. Pass {kind} from {low} to {high}")
 
 
-def checked_member(name: str, address: str) -> tuple[NodeId, tuple[str, int]]:
-    """Return name, host and port of a member; raise `UsageError` if one is malformed."""
+def checked_name(name: str) -> NodeId:
+    """Return the name of a member; raise `UsageError` if it is malformed."""
     if not isinstance(name, str) or not _NAME.fullmatch(name):
         raise UsageError(f"{name!r} is no name of a node. Use 1 to 64 of A-Z, a-z, 0-9 and _.-")
+    return NodeId(name)
+
+
+def checked_member(name: str, address: str) -> tuple[NodeId, tuple[str, int]]:
+    """Return name, host and port of a member; raise `UsageError` if one is malformed."""
+    node = checked_name(name)
     try:
         host, port = checked_address(str(address), "10.0.0.1:7001")
     except ValueError as e:
         raise UsageError(f"the address of {name} {e}") from None
     if not is_host(host) or host in EVERY_ADDRESS:
         raise UsageError(f"the others cannot reach {name} at {host!r}. Write its IP or hostname")
-    return NodeId(name), (host, port)
+    return node, (host, port)
 
 
 def check_exposure(host: str, security: PeerSecurity) -> None:
@@ -72,6 +78,13 @@ def peer_security(secret_file: str | PathLike[str] | None, tls: Tls | None) -> P
     """Read the secret and the certificates; raise `UsageError` if a file is missing or wrong."""
     if not isinstance(tls, Tls | None):
         raise UsageError(f"tls is {tls!r}. Pass Tls(cert_file=…, key_file=…, ca_file=…)")
+    is_file = isinstance(secret_file, str | PathLike) and isfile(secret_file)  # noqa: PTH113
+    if secret_file is not None and not is_file:
+        # The error does not quote the argument, because that may be the secret itself.
+        raise UsageError(
+            "secret_file names no file that this user can see. Create one, and copy it to all"
+            " nodes: openssl rand -hex 32 >peer.secret"
+        )
     try:
         secret = None if secret_file is None else SharedSecret(Path(secret_file).absolute())
         if tls is None:

@@ -101,6 +101,8 @@ async def test_wrong_call_is_refused_and_stores_nothing(tmp_path, monkeypatch):
         assert [entry.data async for entry in node.entries()] == [b"1"]
         with pytest.raises(UsageError, match="cannot lose its last member"):
             await node.remove_member("a")
+        with pytest.raises(UsageError, match="None is no name of a node"):
+            await node.remove_member(None)
     with pytest.raises(NodeStopped, match="the node a is closed"):
         await node.append(b"")
 
