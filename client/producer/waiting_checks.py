@@ -25,6 +25,9 @@ log = get_logger(__name__)
 DEFAULT_CHECK_CONCURRENCY: Final = 32
 # A check that runs for longer may hang for good. It frees its place, and may be asked again.
 _SLOW_S = 60.0
+# A broker that repeats a waiting check so often ignores the renewals, and will abandon the
+# transaction. That check starts without a place.
+_MAX_REPEATS: Final = 2
 _MAX_WAITING: Final = 20_000
 _MAX_WAITING_BYTES: Final = 256 << 20
 _RENEWED_AT_ONCE: Final = 200
@@ -38,6 +41,9 @@ class _Question:
     header: CheckTransactionStateRequest
     message: MessageExt
     is_answered: bool = False
+    repeats: int = 0
+    # Set while it waits for a place.
+    wait: asyncio.Timeout | None = None
 
 
 class WaitingChecks:
@@ -64,7 +70,11 @@ class WaitingChecks:
         # A half message gets another position with each check, but keeps its id.
         key = message.topic, header.broker_name, header.msg_id or header.commit_log_offset
         if known := self._open.get(key):
+            known.repeats += connection is known.connection  # a new leader has had no renewal
             known.connection, known.header = connection, header
+            if known.repeats >= _MAX_REPEATS and known.wait is not None:
+                known.wait.reschedule(0)
+                known.wait = None
         elif len(self._open) >= _MAX_WAITING or self._bytes >= _MAX_WAITING_BYTES:
             text = "%s: too many transaction checks wait, so the broker must repeat the next ones"
             self._instance.once.warning(text, self._instance.transport.name)
@@ -76,17 +86,22 @@ class WaitingChecks:
                 self._renewing = self._instance.spawn("renew transaction checks", self._renew_all())
 
     async def _run(self, key: object, question: _Question) -> None:
-        size_bytes = len(question.message.body)
+        size_bytes, has_place = len(question.message.body), False
         try:
             if self._places.locked():
                 self._send(question, None)
-            async with self._places:
-                answering = self._instance.spawn("transaction check", self._answer(question))
-                await asyncio.wait([answering], timeout=_SLOW_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None) as question.wait:
+                    has_place = await self._places.acquire()
+            question.wait = None
+            answering = self._instance.spawn("transaction check", self._answer(question))
+            await asyncio.wait([answering], timeout=_SLOW_S)
             if not answering.done():
                 text = "%s: the check of transaction %s still runs after %d s; give it a timeout"
                 log.warning(text, self._instance.transport.name, question.header.msg_id, _SLOW_S)
         finally:
+            if has_place:
+                self._places.release()
             del self._open[key]
             self._bytes -= size_bytes
 
