@@ -197,7 +197,7 @@ async def test_late_node_keeps_its_intact_log_when_a_snapshot_replaces_it(tmp_pa
         leader = await group.start("n0", bootstrap=True, set_aside=True)
         for _ in range(24):
             await group.send("T", bytes(20_000))
-        await leader.log.save_snapshot(await leader.engine.dispatcher._keeper.take())
+        await leader.engine.dispatcher._keeper.save()
         leader.log.move_begin(leader.log.ledger.segment_begins()[-1][1])
         late = await group.start("n2")
         await until(lambda: late.log.begin == leader.log.begin)
