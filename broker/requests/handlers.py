@@ -6,6 +6,7 @@ from importlib import import_module
 
 from ledgermq.broker import requests
 from ledgermq.broker.gate.forward import Gate
+from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import Where
@@ -21,7 +22,7 @@ from .pop.batcher import pop_frames
 from .pull.batcher import serve_pulls
 from .send.batch_rules import BatchRules
 from .send.batcher import SendBatcher
-from .serving import HANDLERS, FeaturesOf, bind
+from .serving import HANDLERS, FeaturesOf
 
 for _module in pkgutil.walk_packages(requests.__path__, f"{requests.__name__}."):
     import_module(_module.name)
@@ -32,13 +33,13 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     config, access = broker.config, broker.access
     registry = ProcessorRegistry()
     here = Where.ANY_NODE | Where.SLAVE if config.is_slave else Where.ANY_NODE
-    for code, (handle, features_of) in HANDLERS.items():
-        handler = bind(handle, broker)
+    for code, served in HANDLERS.items():
+        handler = served.bind(broker)
         if not code.row.where & here:
             handler = gate.wrap(code, handler)
         if code is Code.LOCK_BATCH_MQ:
             handler = remembering_locks(broker.groups, handler)
-        registry.add(code, _requiring(features_of, broker, handler) if features_of else handler)
+        registry.add(code, _requiring(served.uses, broker, handler) if served.uses else handler)
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
     batched_sends = _batched_sends(broker, gate)
     registry.add_batched(Code.SEND_MESSAGE_V2, batched_sends)
@@ -64,9 +65,9 @@ def _batched_sends(broker: RequestContext, gate: Gate) -> FastPath:
     return SendBatcher(node, config, rules, broker.appender, gate, broker.clients.senders).serve
 
 
-def _requiring(features_of: FeaturesOf, broker: RequestContext, handler: Handler) -> Handler:
+def _requiring(uses: Feature | FeaturesOf, broker: RequestContext, handler: Handler) -> Handler:
     def checked(connection: Connection, command: RemotingCommand) -> HandlerResult:
-        for feature in features_of(command):
+        for feature in [uses] if isinstance(uses, Feature) else uses(command):
             if not feature.is_in_use(broker.metadata):
                 broker.node.require(feature)
         return handler(connection, command)

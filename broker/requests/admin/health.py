@@ -6,9 +6,8 @@ from functools import cache, partial
 from msgspec.structs import replace
 
 from ledgermq.base import budget
-from ledgermq.broker.requests.coordinator import Coordinator
+from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
-from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.needs import CLUSTER, Need, Perm
 from ledgermq.remoting.bodies.health import EVERY_GROUP, Cause, GroupReports, Kind
 from ledgermq.remoting.codes import RequestCode
@@ -19,16 +18,16 @@ from ledgermq.remoting.headers.client import GroupRequest
 
 @serves(RequestCode.GET_GROUP_REPORTS)
 async def group_reports(
-    groups: Coordinator, access: Access, connection: Connection, command: RemotingCommand
+    broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The state of one consumer group or of all, without what the sender may not see."""
-    name, watch = GroupRequest.of(command).group, groups.watch
+    name, watch, access = GroupRequest.of(command).group, broker.groups.watch, broker.access
     if name == EVERY_GROUP:
         reports = await watch.reports()
     else:
         reports = {name: report} if (report := await watch.report(name)) else {}
     allows = cache(partial(access.allows, connection, command))
-    cluster = groups.config.broker_cluster_name
+    cluster = broker.config.broker_cluster_name
     for group in list(reports) if access.enabled else ():
         report = reports[group]
         await budget.pause()

@@ -6,7 +6,7 @@ It leaves out the operator's signature, with which a consumer could send a reque
 
 from ledgermq.base.errors import ConnectionLostError, PeerError, RequestTimeoutError
 from ledgermq.broker.requests.coordinator import Coordinator
-from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.requests.serving import serves_groups
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.client_versions import RUNNING_INFO_VERSION
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -23,7 +23,7 @@ _TIMEOUT_MS = 10_000
 _QUOTED_QUEUES = b'"mqTable":{"{'
 
 
-@serves(RequestCode.GET_CONSUMER_RUNNING_INFO)
+@serves_groups(RequestCode.GET_CONSUMER_RUNNING_INFO)
 async def running_info(
     groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
@@ -37,7 +37,7 @@ async def running_info(
     return answer
 
 
-@serves(RequestCode.CONSUME_MESSAGE_DIRECTLY)
+@serves_groups(RequestCode.CONSUME_MESSAGE_DIRECTLY)
 async def consume_directly(
     groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:

@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.registration import Registrar
+from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.coordinator import Coordinator
-from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.requests.serving import serves, serves_groups
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
 from ledgermq.remoting.bodies.pop import (
@@ -36,7 +36,7 @@ _MAX_SHARED: Final = 1 << 16
 Strategy = Callable[[Sequence[MessageQueue], Sequence[str], int], list[MessageQueue]]
 
 
-@serves(RequestCode.SET_MESSAGE_REQUEST_MODE)
+@serves_groups(RequestCode.SET_MESSAGE_REQUEST_MODE)
 async def set_mode(
     groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
@@ -60,9 +60,10 @@ async def set_mode(
 
 @serves(RequestCode.QUERY_ASSIGNMENT)
 async def query(
-    groups: Coordinator, registrar: Registrar, connection: Connection, command: RemotingCommand
+    broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The queues of one consumer."""
+    groups, registrar = broker.groups, broker.registrar
     body = AssignmentRequest.decode(command.body)
     topics.refuse_internal(body.topic)
     stored = groups.node.query_offset(body.consumer_group, body.topic, REQUEST_MODE_ID)

@@ -1,9 +1,9 @@
 """Requests with which the nodes of a group keep consumers running."""
 
 from ledgermq.base import budget
+from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.coordinator import Coordinator
-from ledgermq.broker.requests.pull.long_polling import LongPolling
-from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.requests.serving import serves, serves_groups
 from ledgermq.broker.state.clients import HeartbeatChange
 from ledgermq.remoting.bodies.known_consumers import HeldPulls, KnownConsumers
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -12,7 +12,7 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.client import NotifyConsumerIdsChangedRequest
 
 
-@serves(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED)
+@serves_groups(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED)
 def notify(
     groups: Coordinator, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
@@ -23,7 +23,7 @@ def notify(
     return response(ResponseCode.SUCCESS)
 
 
-@serves(RequestCode.GET_KNOWN_CONSUMERS)
+@serves_groups(RequestCode.GET_KNOWN_CONSUMERS)
 async def consumers(
     groups: Coordinator, connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
@@ -34,8 +34,8 @@ async def consumers(
 
 @serves(RequestCode.GET_HELD_PULLS)
 async def held_pulls(
-    polling: LongPolling, connection: Connection, _command: RemotingCommand
+    broker: RequestContext, connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
     """The pulls that wait for messages at this node."""
-    pulls = await budget.gather(polling.pulls())
+    pulls = await budget.gather(broker.polling.pulls())
     return await connection.answer_parts(HeldPulls(pulls=pulls).encode_parts())
