@@ -32,9 +32,9 @@ Tests that start no server process, with your arguments for pytest:
   unit              the quick tests of tests/unit
 
 Jobs, which take --list and --help:
-  release           every kind of check on one commit, in 90 minutes
-  soak              further seeds, versions and searches, for --minutes N
-  all               both, or the jobs of the areas that you name
+  release           the core and the most urgent other jobs on one commit, in 60 minutes
+  soak              the jobs outside the core, the oldest result first, for --minutes N
+  all               all jobs, or those of the areas that you name
   thorough          further cases, and properties with all examples
   pure              the tests without processes, in pure Python
   stalls            the quick tests in random order on a busy machine

@@ -9,11 +9,14 @@ import time
 from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from pathlib import Path
 
 import click
 
-from . import results, runner
+from tests.support.releases import RELEASES
+
+from . import results, rotation, runner
 from .job import Job, Load, estimate_s
 from .results import Outcome, Result
 from .table import LOGS, table
@@ -27,13 +30,31 @@ _lists = click.option("--list", "lists", is_flag=True, help="Only show the jobs 
 _MINUTES = "Start no job that would end later."
 
 
+def _git(*arguments: str) -> str:
+    return subprocess.check_output(["git", *arguments], text=True, stderr=subprocess.PIPE).strip()
+
+
 def _commit() -> str:
     """Return the checkout's commit, with "+" if it has changes."""
+    return _git("rev-parse", "--short=8", "HEAD") + ("+" if _git("status", "--porcelain") else "")
 
-    def git(*arguments: str) -> str:
-        return subprocess.check_output(["git", *arguments], text=True).strip()
 
-    return git("rev-parse", "--short=8", "HEAD") + ("+" if git("status", "--porcelain") else "")
+def _changed_since(commit: str) -> list[str]:
+    """Return the files that differ from a commit; all files if the history lacks that commit."""
+    try:
+        return _git("diff", "--name-only", commit.rstrip("+"), "--").splitlines()
+    except subprocess.CalledProcessError:
+        return _git("ls-files").splitlines()
+
+
+def _overdue_since() -> str:
+    """Return the time of the release before the last one, in the form that results have."""
+    try:
+        seconds = int(_git("log", "-1", "--format=%ct", RELEASES[-2], "--"))
+    except subprocess.CalledProcessError:
+        problem = "The history lacks the earlier releases. Run git fetch --unshallow."
+        raise click.ClickException(problem) from None
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M}"
 
 
 class Suite:
@@ -57,14 +78,45 @@ class Suite:
         chosen = (job for job in self.jobs if not words or any(map(job.matches, words)))
         return results.by_urgency(chosen, self.latest)
 
-    def of_release(self) -> list[Job]:
-        """Return the jobs of the release check.
+    def of_release(self, cores: int | None = None) -> list[Job]:
+        """Return the jobs of the release check: the core, and the most urgent others that fit."""
+        others, changed = [job for job in self.jobs if not job.is_core], cache(_changed_since)
+        passed_on = {n: r.commit for n, r in self.latest.items() if r.outcome is Outcome.PASSED}
+        affected = {
+            job.name
+            for job in others
+            if rotation.is_affected(job, changed(passed_on.get(job.name, RELEASES[-1])))
+        }
+        chosen = rotation.choose(
+            [job for job in self.jobs if job.is_core],
+            results.by_urgency(others, self.latest, affected),
+            lambda jobs: self.estimate_s(self._in_order(jobs), cores or self._cores),
+        )
+        return self._in_order(chosen)
 
-        Fresh stories come first, because they fail most often; then the longest, so no core idles.
+    def _in_order(self, jobs: list[Job]) -> list[Job]:
+        """Fresh stories come first, because they fail most often.
+
+        The jobs that share the cores follow, with the longest first so that no core idles.
         """
-        jobs = [job for job in self.jobs if not job.is_soak]
-        jobs.sort(key=lambda job: (job.load is Load.ALONE, -self._expected_s.get(job.name, 0)))
-        return sorted(jobs, key=lambda job: job.name != "stories/fresh")
+
+        def place(job: Job) -> tuple[bool, bool, int]:
+            is_alone = job.load is Load.ALONE
+            return job.name != "stories/fresh", is_alone, -self._expected_s.get(job.name, 0)
+
+        return sorted(jobs, key=place)
+
+    def show_overdue(self, chosen: list[Job]) -> None:
+        """Print the jobs that have waited too long, unless they are chosen."""
+        left_out = (job for job in self.jobs if job not in chosen)
+        names = rotation.overdue(left_out, self.latest, _overdue_since())
+        for name in names:
+            click.echo(f"overdue  {name}")
+        if names:
+            click.echo(
+                f"{len(names)} other jobs have not passed since the release before the last one."
+                " They do not fail this check; ./test.sh soak runs them first."
+            )
 
     def estimate_s(self, jobs: list[Job], cores: int) -> int:
         """Return how long jobs take together, by their latest results."""
@@ -75,7 +127,7 @@ class Suite:
         """Print the computed time of jobs; with `lists` also each job, and exit."""
         for job in jobs if lists else ():
             latest = "  ".join(map(str, self.latest.get(job.name, ())[1:]))
-            click.echo(f"{job.name:56} {'soak' if job.is_soak else 'release':7}  {latest}")
+            click.echo(f"{job.name:56} {'core' if job.is_core else '':4}  {latest}")
         minutes = math.ceil(self.estimate_s(jobs, self._cores) / 60)
         click.echo(f"{len(jobs)} jobs, about {minutes} minutes; logs are in {LOGS}")
         if lists:
@@ -127,14 +179,14 @@ def main() -> None:
 @_words
 @_lists
 @click.option("--minutes", type=click.FloatRange(0), default=math.inf, help=_MINUTES)
-@click.option("--no-soak", is_flag=True, help="Only the jobs that the release check has.")
-def area(words: tuple[str, ...], lists: bool, minutes: float, no_soak: bool) -> None:
+@click.option("--core", is_flag=True, help="Only the jobs that every release check runs.")
+def area(words: tuple[str, ...], lists: bool, minutes: float, core: bool) -> None:
     """Run the jobs of an area: the failed ones first, then those whose last success is oldest.
 
     JOB is the start of a name, such as sim/ or tests/chaos, or a mark, such as interop.
     """
     suite = Suite()
-    jobs = [job for job in suite.select(words) if not (no_soak and job.is_soak)]
+    jobs = [job for job in suite.select(words) if job.is_core or not core]
     suite.announce(jobs, lists)
     suite.run(jobs, minutes)
 
@@ -144,9 +196,9 @@ def area(words: tuple[str, ...], lists: bool, minutes: float, no_soak: bool) -> 
 @_lists
 @click.option("--minutes", type=click.FloatRange(0), default=60, show_default=True, help=_MINUTES)
 def soak(words: tuple[str, ...], lists: bool, minutes: float) -> None:
-    """Run the jobs that the release check leaves out: the failed ones first, then the oldest."""
+    """Run the jobs outside the release check's core: the failed ones first, then the oldest."""
     suite = Suite()
-    jobs = [job for job in suite.select(words) if job.is_soak]
+    jobs = [job for job in suite.select(words) if not job.is_core]
     suite.announce(jobs, lists)
     suite.run(jobs, minutes)
 
@@ -154,13 +206,19 @@ def soak(words: tuple[str, ...], lists: bool, minutes: float) -> None:
 @main.command()
 @_lists
 def release(lists: bool) -> None:
-    """Check one commit with every kind of job; if it passes, write tests/jobs/results.tsv."""
+    """Check one commit with the core and the most urgent other jobs.
+
+    If they pass, it writes tests/jobs/results.tsv.
+    """
     suite = Suite()
     jobs = suite.of_release()
+    suite.show_overdue(jobs)
     suite.announce(jobs, lists)
     _check_commit(suite.commit)
     if len(suite.run(jobs)) < len(jobs):
-        raise click.ClickException("A release needs every job. Install what they lack, see above.")
+        raise click.ClickException(
+            "A release needs all these jobs. Install what they lack, see above."
+        )
     _check_commit(suite.commit)
     own = [result for result in results.read(RESULTS) if result.commit == suite.commit]
     others = ({job.name for job in suite.jobs} - {r.job for r in own}) & suite.latest.keys()

@@ -8,6 +8,8 @@ from enum import Enum, auto
 EXIT_NOT_RUN = 77
 # The cores that a job with processes uses on average, and the share of a core that jobs get.
 _WAITING_CORES, _USABLE = 0.65, 0.85
+# The time that is assumed for a job without a result.
+_UNKNOWN_S = 120
 
 
 class Load(Enum):
@@ -29,7 +31,7 @@ class Job:
         name: the first part, up to a slash, is a group of jobs.
         needs: programs on the PATH.
         marks: further groups of the job: the pytest marks of its tests.
-        is_soak: the release check leaves it out.
+        is_core: every release check runs it. The other jobs take turns.
     """
 
     name: str
@@ -38,7 +40,7 @@ class Job:
     needs: Sequence[str] = ()
     marks: frozenset[str] = frozenset()
     env: Mapping[str, str] = field(default_factory=dict)
-    is_soak: bool = False
+    is_core: bool = False
 
     def matches(self, word: str) -> bool:
         """Whether a word of the command line selects this job."""
@@ -64,21 +66,22 @@ def estimate_s(
 ) -> int:
     """Return how long these jobs take together: by their schedule, or by their CPU time.
 
-    `cpu_s` counts only for jobs that compute. The others have servers, whose time it lacks.
+    A job that computes counts with its `cpu_s`, because it also waits for jobs of a higher
+    priority. The others have servers, whose time `cpu_s` lacks.
     """
+
+    def seconds(job: Job) -> int:
+        computed_s = cpu_s.get(job.name) if job.load is Load.COMPUTES else None
+        return computed_s or expected_s.get(job.name, _UNKNOWN_S)
+
     waiting, now_s = list(jobs), 0
     ends: list[tuple[int, Job]] = []
     while waiting or ends:
         while job := next_job(waiting, [running for _, running in ends], cores):
             waiting.remove(job)
-            ends.append((now_s + expected_s.get(job.name, 0), job))
+            ends.append((now_s + seconds(job), job))
         ends.sort(key=lambda end: end[0])
         now_s, _ = ends.pop(0)
     usable = _USABLE * cores
     used = {Load.WAITS: _WAITING_CORES, Load.COMPUTES: 1, Load.ALONE: usable}
-    work_s = (
-        (job.load is Load.COMPUTES and cpu_s.get(job.name))
-        or expected_s.get(job.name, 0) * used[job.load]
-        for job in jobs
-    )
-    return max(now_s, round(sum(work_s) / usable))
+    return max(now_s, round(sum(seconds(job) * used[job.load] for job in jobs) / usable))

@@ -1,6 +1,6 @@
 """The results of jobs, and the order of jobs that follows from them."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
@@ -54,12 +54,14 @@ def append(path: Path, results: Iterable[Result]) -> None:
         file.write(("" if file.tell() else _HEAD) + "".join(lines))
 
 
-def by_urgency(jobs: Iterable[Job], latest: Mapping[str, Result]) -> list[Job]:
-    """Sort jobs: the failed ones, those without a result, then by the age of their success."""
+def by_urgency(
+    jobs: Iterable[Job], latest: Mapping[str, Result], affected: Container[str] = ()
+) -> list[Job]:
+    """Sort jobs: the failed ones, the `affected` ones, then the others; the oldest result first."""
 
-    def urgency(job: Job) -> tuple[bool, str]:
-        if (result := latest.get(job.name)) is None:
-            return True, ""
-        return result.outcome not in {Outcome.FAILED, Outcome.SLOW}, result.started
+    def urgency(job: Job) -> tuple[bool, bool, str]:
+        result = latest.get(job.name)
+        has_failed = result is not None and result.outcome in {Outcome.FAILED, Outcome.SLOW}
+        return not has_failed, job.name not in affected, result.started if result else ""
 
     return sorted(jobs, key=urgency)

@@ -16,7 +16,7 @@ from .job import EXIT_NOT_RUN
 
 _FLAGS = "-fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer -O1"
 # They give the twins valid, cut and flipped bytes.
-TESTS = (
+_TESTS = (
     "tests/unit/compiled",
     "tests/unit/remoting/test_frame.py",
     "tests/unit/remoting/test_message_record.py",
@@ -54,7 +54,7 @@ def main() -> int:
         # With captured file descriptors, the report of a sanitizer would be lost.
         pytest = [sys.executable, "-m", "pytest", "-q", "--capture=sys", "-m", "not thorough"]
         return subprocess.call(
-            [*pytest, *(sys.argv[1:] or TESTS)], cwd=folder, env=os.environ | settings
+            [*pytest, *(sys.argv[1:] or _TESTS)], cwd=folder, env=os.environ | settings
         )
 
 

@@ -18,7 +18,6 @@ from tests.support.tracebacks import PROCESS_MARKS
 
 from .job import Job, Load
 from .runner import REPORT
-from .sanitizers import TESTS as SANITIZED
 
 LOGS = Path("build/jobs")
 FRESH_CPU_MINUTES, PURE_SEEDS = 5, range(100, 230)
@@ -27,13 +26,23 @@ SMALL_CASES_NODES = 4
 # Rounds begin for so long; the last ones and the repetitions take about eight minutes more.
 STORY_MINUTES, MORE_STORY_MINUTES = 3, 20
 
-# What the release check takes of each kind of job.
+# The files with processes whose sample is in the core of the release check.
+_CORE_FILES = {
+    "tests/chaos/test_drill.py",
+    "tests/chaos/test_full_disks.py",
+    "tests/chaos/workers/test_promises.py",
+    "tests/drill/test_fast_try.py",
+    "tests/drill/test_readme.py",
+    "tests/drill/test_released_programs.py",
+    "tests/drill/test_wheel.py",
+    "tests/interop/test_java_clients.py",
+    "tests/interop/test_java_failover.py",
+    "tests/interop/test_proxy.py",
+    "tests/interop/test_rollback.py",
+    "tests/interop/test_upgrade.py",
+}
 _SAMPLES = Path("tests/jobs/samples.toml")
 _FIRST_SAMPLE_SEED = 0x800  # these seeds draw size limits, and have locks
-_SAMPLE_STEP = 12  # every twelfth file of quick tests
-_MUTANT_SAMPLE = "15-standing"
-_SHORT_MODELS = "0 01 012", "012 with a former machine and its copy"
-_LONG_SCOPES = re.compile(r"add two|cloned|^2 voters, (add|replace),|^3 voters, (add|re)|^4")
 _OF_ALL_RELEASES = "tests/golden/test_releases.py", "tests/unit/client/test_released_api.py"
 
 # Files whose tests assert a latency, or start so many workers that other jobs would time out.
@@ -46,7 +55,7 @@ _ALONE = {
     "tests/chaos/test_silent_hosts.py",
     "tests/drill/test_raft_page.py",
 }
-# Files that would take over ten minutes -> the number of soak jobs that share their tests.
+# Files that would take over ten minutes -> the number of jobs that share the other tests.
 _SPLIT = {
     "tests/drill/kubernetes/test_pods.py": 3,
     "tests/chaos/test_payments.py": 3,
@@ -59,7 +68,7 @@ _SPLIT = {
     "tests/drill/test_released_programs.py": 2,
     "tests/interop/test_moving.py": 2,
 }
-# Each test of the emulated machine is a soak job.
+# Each test of the emulated machine is a job.
 _GUEST = "tests/drill/guest/"
 # Only the mutants need this file; the job sim/fixed has its seeds.
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
@@ -134,74 +143,74 @@ def _process_files(tests: Tests) -> Iterator[Job]:
         if path.startswith(_GUEST):
             for number, test in enumerate(found, 1):
                 command = [*pytest, test]
-                yield Job(f"{path}/{number}", command, Load.ALONE, marks=marks, is_soak=True)
+                yield Job(f"{path}/{number}", command, Load.ALONE, marks=marks)
             continue
         load, parts = Load.ALONE if path in _ALONE else Load.WAITS, _SPLIT.get(path, 1)
         sample = samples.get(path, found)
-        yield Job(path, [*pytest, *sample], load, marks=marks)
+        yield Job(path, [*pytest, *sample], load, marks=marks, is_core=path in _CORE_FILES)
         others = [test for test in found if test not in sample]
         for part in range(min(parts, len(others))):
             command = [*pytest, *others[part::parts]]
-            yield Job(f"{path}/{part + 1}", command, load, marks=marks, is_soak=True)
+            yield Job(f"{path}/{part + 1}", command, load, marks=marks)
 
 
 def _stories() -> Iterator[Job]:
     command = _python("tests.stories", "--minutes")
-    yield Job("stories/fresh", [*command, str(STORY_MINUTES)], Load.ALONE)
-    yield Job("stories/more", [*command, str(MORE_STORY_MINUTES)], Load.ALONE, is_soak=True)
+    yield Job("stories/fresh", [*command, str(STORY_MINUTES)], Load.ALONE, is_core=True)
+    yield Job("stories/more", [*command, str(MORE_STORY_MINUTES)], Load.ALONE)
     found = sorted(Path("tests/stories/found").glob("*.story"))
-    yield Job("stories/found", _python("tests.stories", "--jobs", 3, *found), Load.WAITS)
+    yield Job(
+        "stories/found", _python("tests.stories", "--jobs", 3, *found), Load.WAITS, is_core=True
+    )
 
 
 def _faults() -> Iterator[Job]:
     """Seeded faults and operations on real processes."""
     command = _python("tests.chaos", "run")
     first = [*command, "--seed", str(suite.SEEDS[0]), "--out", "build/chaos/sample"]
-    yield Job("faults/sample", first, Load.WAITS, ["go"])
-    yield Job(f"faults/{len(suite.SEEDS)}-runs", command, Load.WAITS, ["go"], is_soak=True)
+    yield Job("faults/sample", first, Load.WAITS, ["go"], is_core=True)
+    yield Job(f"faults/{len(suite.SEEDS)}-runs", command, Load.WAITS, ["go"])
     outages = _python("tests.chaos", "long", "--faults", 0, "--trials", long_run.LEAST_TRIALS)
     yield Job("faults/outages", outages, Load.ALONE, ["go"])
     for seed in suite.GRPC_SEEDS:
         options = "--grpc", "--seed", str(seed), "--faults", str(suite.GRPC_FAULTS)
         grpc = [*command, *options, "--out", f"build/chaos/grpc-{seed}"]
-        yield Job(f"faults/grpc-{seed}", grpc, Load.ALONE, _GRPC_TOOLS, is_soak=seed > 0)
+        yield Job(f"faults/grpc-{seed}", grpc, Load.ALONE, _GRPC_TOOLS)
     module = "tests.chaos.combined"
     command = _python(module, "--grpc", "--seeds", len(suite.GRPC_SEEDS), "--jobs", 3)
-    yield Job("combined/grpc", command, Load.ALONE, _GRPC_TOOLS, is_soak=True)
+    yield Job("combined/grpc", command, Load.ALONE, _GRPC_TOOLS)
     for seeds in COMBINED_SEEDS:
         command = _python(module, "--first", seeds.start, "--seeds", len(seeds))
-        yield Job(f"combined/{seeds.start:02}", command, Load.ALONE, is_soak=seeds.start > 0)
+        yield Job(f"combined/{seeds.start:02}", command, Load.ALONE)
 
 
 def _simulations() -> Iterator[Job]:
-    def job(name: str, *arguments: object, is_soak: bool = False) -> Job:
-        command = _python("tests.sim.group", "--jobs", 2 if is_soak else 1, *arguments)
+    def job(name: str, *arguments: object, is_core: bool = False) -> Job:
+        command = _python("tests.sim.group", "--jobs", 1, *arguments)
         env = _PURE if name == "pure" else {}
-        return Job(f"sim/{name}", command, Load.COMPUTES, env=env, is_soak=is_soak)
+        return Job(f"sim/{name}", command, Load.COMPUTES, env=env, is_core=is_core)
 
-    yield job("sample", "--first", _FIRST_SAMPLE_SEED, "--seeds", SAMPLE_SEEDS)
-    yield job("found", "--seeds", 0, "--found")
-    yield job("fixed", "--seeds", MARKED_SEEDS, is_soak=True)
-    yield job("fresh", "--seeds", 0, "--fresh-minutes", FRESH_CPU_MINUTES, is_soak=True)
-    yield job("pure", "--first", PURE_SEEDS.start, "--seeds", len(PURE_SEEDS), is_soak=True)
+    yield job("sample", "--first", _FIRST_SAMPLE_SEED, "--seeds", SAMPLE_SEEDS, is_core=True)
+    yield job("found", "--seeds", 0, "--found", is_core=True)
+    yield job("fixed", "--seeds", MARKED_SEEDS)
+    yield job("fresh", "--seeds", 0, "--fresh-minutes", FRESH_CPU_MINUTES)
+    yield job("pure", "--first", PURE_SEEDS.start, "--seeds", len(PURE_SEEDS))
 
 
 def _searches() -> Iterator[Job]:
     """The exhaustive searches on the Raft core and on its model."""
     for scope in scopes(SMALL_CASES_NODES):
         command = _python("tests.sim.small_scope", "--jobs", 1, "--only", scope)
-        is_long = bool(_LONG_SCOPES.search(str(scope)))
-        yield Job(f"small-cases/{scope}", command, Load.COMPUTES, is_soak=is_long)
+        yield Job(f"small-cases/{scope}", command, Load.COMPUTES)
     for name in (CONTROLS_NAME, *(search.name for search in SEARCHES)):
         command = _python("tests.model", "--jobs", 1, "--only", name)
-        is_long = name not in _SHORT_MODELS
-        yield Job(f"model/{name}", command, Load.COMPUTES, ["spin", "cc"], is_soak=is_long)
+        yield Job(f"model/{name}", command, Load.COMPUTES, ["spin", "cc"])
 
 
 def _mutants() -> Iterator[Job]:
     for name in sorted(path.stem for path in catalogue.FOLDER.glob("*.toml")):
         command = _python("tests.mutants", "--from", name)
-        yield Job(f"mutants/{name}", command, Load.ALONE, is_soak=name != _MUTANT_SAMPLE)
+        yield Job(f"mutants/{name}", command, Load.ALONE)
 
 
 def _without_processes(tests: Tests) -> Iterator[Job]:
@@ -209,27 +218,24 @@ def _without_processes(tests: Tests) -> Iterator[Job]:
         """Return the files that have a test with one of these marks."""
         return [path for path, of in tests.items() if set().union(*of.values()) & {*marks}]
 
-    def pytest(name: str, marks: str, *arguments: str, is_soak: bool = False) -> Job:
+    def pytest(name: str, marks: str, *arguments: str, is_core: bool = False) -> Job:
         command = ["./test.sh", "pytest", "-m", f"{_NO_PROCESSES} and {marks}", *arguments]
         env = _PURE if name.startswith("pure/") else {}
-        return Job(name, command, Load.ALONE, env=env, is_soak=is_soak)
+        return Job(name, command, Load.ALONE, env=env, is_core=is_core)
 
-    yield Job("site", _python("docgen", "--check"), Load.WAITS)
-    yield Job("releases", _python("pytest", "-q", *_OF_ALL_RELEASES), Load.WAITS)
+    yield Job("site", _python("docgen", "--check"), Load.WAITS, is_core=True)
+    yield Job("releases", _python("pytest", "-q", *_OF_ALL_RELEASES), Load.WAITS, is_core=True)
     folders = defaultdict[str, list[str]](list)
     for path in files("thorough", "hypothesis"):
         folders[Path(path).parts[1]].append(path)
     for folder, paths in folders.items():
-        yield pytest(f"thorough/{folder}", "(thorough or hypothesis)", *paths)
+        yield pytest(f"thorough/{folder}", "(thorough or hypothesis)", *paths, is_core=True)
     paths = [p for p in files("thorough") if p.startswith(("tests/unit", "tests/integration"))]
-    yield pytest("pure/thorough", "thorough and not compiled", *paths, is_soak=True)
+    yield pytest("pure/thorough", "thorough and not compiled", *paths)
     slow = {*PROCESS_MARKS, "thorough"}
     quick = [path for path, of in tests.items() if any(not m & slow for m in of.values())]
     plugins = "random_order", "tests.support.busy", "tests.support.stalls"
     hardships = *(f"-p{plugin}" for plugin in plugins), "--random-order", _FEW_EXAMPLES
-    for name, some, is_soak in ("sample", quick[::_SAMPLE_STEP], False), ("quick", quick, True):
-        yield pytest(f"pure/{name}", "not thorough and not compiled", *some, is_soak=is_soak)
-        yield pytest(f"shuffled/{name}", "not thorough", *hardships, *some, is_soak=is_soak)
-    command = _python("tests.jobs.sanitizers")
-    yield Job("sanitizers/sample", [*command, _FEW_EXAMPLES, SANITIZED[0]], Load.WAITS, ["cc"])
-    yield Job("sanitizers/all", command, Load.WAITS, ["cc"], is_soak=True)
+    yield pytest("pure/quick", "not thorough and not compiled", *quick)
+    yield pytest("shuffled/quick", "not thorough", *hardships, *quick)
+    yield Job("sanitizers/all", _python("tests.jobs.sanitizers"), Load.WAITS, ["cc"])

@@ -1,7 +1,6 @@
 """The runner of jobs, with real but short jobs."""
 
 import os
-import re
 import sys
 from pathlib import Path
 
@@ -9,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.jobs import __main__ as command
-from tests.jobs import results, runner
+from tests.jobs import results, rotation, runner, table
 from tests.jobs.job import EXIT_NOT_RUN, Job, Load, estimate_s, next_job
 from tests.jobs.results import Outcome, Result
 from tests.support.cluster import ROOT
@@ -19,12 +18,13 @@ PYTEST = Job(
     [sys.executable, "-m", "pytest", f"--junitxml={runner.REPORT}"],
     Load.WAITS,
     env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+    is_core=True,
 )
 
 
-def job(name, script="true", load=Load.ALONE, **more):
+def job(name, script="true", load=Load.ALONE, is_core=True, **more):
     words = ["sh", "-c", f"echo {name} >>../started; {script}"]
-    return Job(name, words, load, **more)
+    return Job(name, words, load, is_core=is_core, **more)
 
 
 class Suite:
@@ -32,12 +32,16 @@ class Suite:
 
     def __init__(self, folder):
         self.jobs, self.commit = [], "c"
+        # A commit -> the files that have changed since.
+        self.changed = {}
+        self.output = ""
         self._started = folder / "started"
 
     def run(self, *words):
         """Return the exit code, the last line, and the jobs that started."""
         self._started.write_text("")
         done = CliRunner().invoke(command.main, words, catch_exceptions=False)
+        self.output = done.output
         return done.exit_code, done.output.splitlines()[-1], self._started.read_text().split()
 
 
@@ -48,6 +52,8 @@ def suite(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path / "checkout")
     command.RELEASED.parent.mkdir(parents=True)
     monkeypatch.setattr(command, "_commit", lambda: made.commit + "+" * Path("changed").exists())
+    monkeypatch.setattr(command, "_changed_since", lambda commit: made.changed.get(commit, []))
+    monkeypatch.setattr(command, "_overdue_since", lambda: "2026")
     monkeypatch.setattr(command, "table", lambda: made.jobs)
     monkeypatch.setattr(command.signal, "signal", lambda *_: None)
     monkeypatch.setattr(runner, "_POLL_S", 0.001)
@@ -76,13 +82,50 @@ def test_continues_after_a_failure_and_uses_no_earlier_result(suite):
     assert len(list(command.LOGS.glob("red.*.failed"))) == 4
 
 
-def test_release_and_soak_divide_the_jobs_and_only_a_release_is_committed(suite):
-    suite.jobs = [job("a"), job("b", is_soak=True)]
-    assert [suite.run("soak")[2], suite.run("all", "--no-soak")[2]] == [["b"], ["a"]]
+def passed(name, started, minutes, commit="old"):
+    return Result(name, Outcome.PASSED, commit, started, 60 * minutes, 0)
+
+
+def test_soak_leaves_out_the_core_and_only_a_release_is_committed(suite):
+    suite.jobs = [job("a"), job("b", is_core=False)]
+    assert [suite.run("soak")[2], suite.run("all", "--core")[2]] == [["b"], ["a"]]
     assert suite.run("release", "--list")[2] == recorded(command.RELEASED) == []
+    results.append(command.RESULTS, [passed("b", "9999", 11)])
     suite.commit = "next"
     assert suite.run("release")[::2] == (0, ["a"])
-    assert sorted(recorded(command.RELEASED)) == [("a", "passed", "next"), ("b", "passed", "c")]
+    assert sorted(recorded(command.RELEASED)) == [("a", "passed", "next"), ("b", "passed", "old")]
+
+
+@pytest.mark.parametrize(
+    ("changed", "taken"),
+    [
+        pytest.param([], {"oldest", "older"}, id="the oldest results"),
+        pytest.param(["dledger/raft/state.py"], {"model/new", "oldest"}, id="a changed area"),
+        pytest.param(["tests/test_new.py"], {"tests/test_new.py/1", "oldest"}, id="a changed test"),
+    ],
+)
+def test_the_other_jobs_take_turns_in_the_time_that_the_core_leaves(suite, changed, taken):
+    known = [
+        passed("core", "2026-09", 36),
+        passed("too-long", "2024", 11),
+        passed("oldest", "2025-01", 9),
+        passed("older", "2025-02", 9),
+        passed("model/new", "2026-01", 9),
+        passed("tests/test_new.py/1", "2026-02", 9),
+    ]
+    suite.jobs = [job(result.job, is_core=result.job == "core") for result in known]
+    suite.changed = {"old": changed}
+    results.append(command.RESULTS, known)
+    code, _, started = suite.run("release")
+    assert (code, set(started)) == (0, {"core", *taken})
+    overdue = {line.split()[1] for line in suite.output.splitlines() if line.startswith("overdue")}
+    assert overdue == {"too-long", "oldest", "older"} - taken
+
+
+def test_the_core_runs_even_if_it_alone_takes_too_long(suite):
+    suite.jobs = [job("core"), job("other", is_core=False)]
+    results.append(command.RESULTS, [passed("core", "2026", 70)])
+    assert suite.run("release")[::2] == (0, ["core"])
 
 
 @pytest.mark.parametrize("script", [f"exit {EXIT_NOT_RUN}", "touch changed"])
@@ -108,14 +151,16 @@ def test_an_exceeded_time_is_recorded_and_its_repetition_decides(suite):
 def test_estimates_the_time_of_jobs_that_share_the_cores():
     jobs = [job("a", load=Load.WAITS), job("b", load=Load.WAITS), job("c", load=Load.WAITS)]
     expected_s = {"a": 10, "b": 25, "c": 20, "alone": 7}
-    assert estimate_s([*jobs, job("alone"), job("never run")], expected_s, {}, cores=2) == 32
+    assert estimate_s([*jobs, job("alone"), job("never run")], expected_s, {}, cores=2) == 152
     assert estimate_s(jobs, dict.fromkeys("abc", 100), {"a": 1}, cores=2) == 115
     starved = [*jobs[:2], job("c", load=Load.COMPUTES)]
     assert estimate_s(starved, dict.fromkeys("abc", 100), {"c": 57}, cores=2) == 110
 
 
 def test_takes_failed_jobs_first_then_the_oldest_and_keeps_to_its_minutes(suite):
-    suite.jobs = [job(name, is_soak=True) for name in ("newer", "long", "older", "never", "failed")]
+    suite.jobs = [
+        job(name, is_core=False) for name in ("newer", "long", "older", "never", "failed")
+    ]
     known = [
         Result("long", Outcome.PASSED, "c", "2025-01-01", 400, 0),
         Result("older", Outcome.PASSED, "c", "2026-01-01", 1, 0),
@@ -130,18 +175,18 @@ def test_takes_failed_jobs_first_then_the_oldest_and_keeps_to_its_minutes(suite)
 
 
 @pytest.mark.thorough
-def test_the_release_check_has_every_kind_of_job_and_fits_into_its_time(monkeypatch, tmp_path):
+def test_the_core_leaves_a_quarter_of_the_hour_to_the_other_jobs(monkeypatch, tmp_path):
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr(command, "RESULTS", tmp_path / "none")
     suite = command.Suite()
-    jobs = suite.of_release()
-
-    def kinds(some):
-        return {re.sub(r"(?<=\.py)/.*|^(?!tests)([^/]*)/.*", r"\1", job.name) for job in some}
-
-    # One test of the emulated machine takes up to 50 minutes.
-    assert kinds(jobs) == {kind for kind in kinds(suite.jobs) if "/guest/" not in kind}
-    assert suite.estimate_s(jobs, cores=2) <= 90 * 60
+    jobs = suite.of_release(cores=2)
+    core = [job for job in jobs if job.is_core]
+    assert {job.name for job in core} >= table._CORE_FILES
+    assert suite.estimate_s(core, cores=2) <= 45 * 60
+    assert suite.estimate_s(jobs, cores=2) <= 60 * 60
+    for area in rotation._AREAS:
+        assert [*ROOT.glob(f"{area}*")], area
+        assert any(rotation.is_affected(job, [area]) for job in suite.jobs), area
 
 
 def test_a_skipped_test_makes_its_job_count_as_not_run(suite):
