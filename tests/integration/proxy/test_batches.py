@@ -195,6 +195,35 @@ async def test_each_merged_ack_of_a_simple_consumer_has_its_own_result(tmp_path,
         assert sum(len(one.note.offsets) for one in popped.invisible()) == bool(value)
 
 
+@pytest.mark.parametrize("auto_renew", [True, False], ids=["push", "simple"])
+@pytest.mark.parametrize(("order", "alone"), [("bbaa", 2), ("abab", 3), ("aa bb", 0)])
+async def test_merged_acks_reach_their_own_broker_groups(tmp_path, order, alone, auto_renew):
+    """The acks of one word are in one write, and are merged until one is for another group.
+
+    Both groups have the same queue and offsets.
+    """
+    async with (
+        Endpoint(tmp_path) as endpoint,
+        endpoint.other_group("B") as other,
+        connected(endpoint) as client,
+    ):
+        groups, received = {"a": endpoint.group, "b": other}, {}
+        for group in groups.values():
+            await endpoint.create("T", at=group)
+        for letter, group in groups.items():
+            for _ in range(3):
+                await group.send("T", b"x")
+            name = (await group.leader()).config.broker_name
+            received[letter] = await endpoint.receive("T", broker=name, auto_renew=auto_renew)
+        for word in order.split():
+            acks = await client.ack([received[letter].pop(0) for letter in word])
+            assert codes(acks) == [OK] * len(word)
+        for group in groups.values():
+            popped = (await group.leader()).requests.popped
+            assert [offset for one in popped.invisible() for offset in one.note.offsets] == [2]
+        assert client.alone == alone
+
+
 @pytest.mark.parametrize(("pace_ms", "sizes"), [(10**12, [32, 32, 64, 128]), (1, [32] * 4)])
 async def test_only_a_fast_push_consumer_gets_larger_responses(
     tmp_path, monkeypatch, pace_ms, sizes
