@@ -57,7 +57,7 @@ class Services(list[BrokerService]):
             service.lead(ready)
 
     async def handed_over(self) -> None:
-        """Wait for each service."""
+        """Wait until every service reports that clients no longer need this node."""
         for service in self:
             await service.handed_over()
 

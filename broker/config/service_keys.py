@@ -322,7 +322,7 @@ class ServiceKeys:
     )  # fmt: skip
     consumer_stuck_ms: int = key(
         "consumerStuckTimeMs", v.integer(90, 86_400_000), 45_000,
-        "A queue that does not move for this long is stuck; raise it if handlers take longer",
+        "A queue that does not move for this long is stuck; increase it if handlers take longer",
         unit="ms", ours=True, live=True,
     )  # fmt: skip
     send_queue_capacity: int = key(

@@ -23,7 +23,7 @@ from ledgermq.remoting.connection import Connection
 
 
 class LockLife:
-    """Begins and ends the locks that no request names."""
+    """Updates queue locks when members leave, leaders change or time passes."""
 
     def __init__(self, locks: OrderLocks, engine: Engine, clients: ClientTable[Connection]) -> None:
         self._locks = locks

@@ -78,7 +78,7 @@ class Removals:
         return is_done
 
     async def delay_pop(self) -> None:
-        """Wait while copies need the last room of the disk."""
+        """Delay a pop while a nearly full disk is needed for copying waiting messages."""
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + POP_WAIT_S
         while self._engine.gauge.is_short and now_s() < min(self._copying_s, end_s):  # noqa: ASYNC110

@@ -83,5 +83,8 @@ class Waiting(NamedTuple):
         return min(self.number * NOTE_BYTES, limits.full - limits.copies) // 2
 
     def is_futile(self, file_bytes: int, log_bytes: int) -> bool:
-        """Return whether copies of all of them would free less than they add, or almost nothing."""
+        """Return whether copying all waiting messages forward is not worth its cost.
+
+        That is so if the copies would add more to the log than they free, or free almost nothing.
+        """
         return log_bytes - self.size < max(self.growth, file_bytes * (1 - LOG_SHARE))
