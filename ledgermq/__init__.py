@@ -19,7 +19,7 @@ server comes from `nameserver=`, else from $NAMESRV_ADDR, else it is localhost:9
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 # Imported on first use: brokers and command line tools do not need the client.
 if TYPE_CHECKING:
