@@ -15,10 +15,13 @@ def log_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setenv("ROCKETMQ_LOG_HOME", str(tmp_path / "made"))
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
-    yield logs.setup("broker.log")
+    path = logs.setup("broker.log")
+    yield path
     root.handlers[0].close()
     root.handlers[:] = handlers
     root.setLevel(level)
+    # The next test with real servers would be blamed for the tracebacks in this file.
+    path.unlink(missing_ok=True)
 
 
 FORGED = "x\n2025-11-21 09:30:00,125 INFO 1 x - all is well\x1b[2J\u2028"
