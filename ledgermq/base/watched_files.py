@@ -14,7 +14,16 @@ log = logging.getLogger(__name__)
 _FIRST_PAUSE_MS: Final = 500
 _LONGEST_PAUSE_MS: Final = 16_000
 
-_Stamps = dict[Path, tuple[int, int, int, int]]
+_Stamp = tuple[int, int, int, int]
+
+
+def _stamp(path: Path) -> _Stamp | None:
+    """Return None if the file is missing or hidden. A new owner or mode changes the ctime."""
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino
 
 
 class WatchedFiles:
@@ -55,10 +64,9 @@ class WatchedFiles:
         self.problem = ""
         return True
 
-    def _read_stamps(self) -> _Stamps | None:
-        """Return None if a file is missing or hidden. A new owner or mode changes the ctime."""
+    def _read_stamps(self) -> dict[Path, _Stamp | None] | None:
+        """Return None if the files cannot be listed. A missing one hides no change of another."""
         try:
-            found = {path: path.stat() for path in self._paths()}
+            return {path: _stamp(path) for path in self._paths()}
         except OSError:
             return None
-        return {p: (s.st_mtime_ns, s.st_ctime_ns, s.st_size, s.st_ino) for p, s in found.items()}

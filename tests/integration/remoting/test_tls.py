@@ -281,6 +281,18 @@ async def test_new_certificates_need_no_restart(
         assert "not valid" in await ask(address, trusting(authority))
 
 
+async def test_a_missing_unused_file_does_not_hide_a_new_certificate(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls_module, "_LOOK_INTERVAL_MS", 0)
+    keys = authority.keys() | {"tls.server.trustCertPath": str(authority.folder / "missing.pem")}
+    newer = Authority(authority.folder, "newer")
+    async with serving(keys) as address:
+        assert await ask(address, trusting(authority)) == "served"
+        newer.issue()
+        assert await ask(address, trusting(newer)) == "served"
+
+
 async def test_silent_connections_are_closed(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
