@@ -92,7 +92,8 @@ async def group_status(common: CommonOptions, broker_name: str | None) -> None:
                 output.warn(f"{node} of {name} {_ABSENCES[role]}")
                 match = leader.match_indexes.get(node, -1)
                 known = (match, leader.last_index - match) if match >= 0 else (_UNKNOWN,) * 2
-                if not common.as_json:  # its rows are the nodes that respond
+                # A script takes each row for a node that runs, and may then restart the next one.
+                if output.on_terminal() and not common.as_json:
                     rows.append((name, node, "-", role, *[_UNKNOWN] * 3, *known))
     output.show(_NODES.table(rows), as_json=common.as_json)
 

@@ -264,7 +264,7 @@ async def test_a_follower_that_was_asked_later_is_not_behind(name_server, broker
     assert [row["behind"] for row in shown.json] == [0, 0]
 
 
-async def test_group_status_shows_members_that_do_not_respond(name_server, broker):
+async def test_group_status_shows_members_that_do_not_respond(name_server, broker, monkeypatch):
     broker.figures |= {
         "dLegerSelfId": "n0",
         "dLegerRole": "LEADER",
@@ -273,10 +273,16 @@ async def test_group_status_shows_members_that_do_not_respond(name_server, broke
         "dLegerUnreachable": "n1 at h:1",
     }
 
+    piped = await mqadmin("groupStatus", "-n", name_server)
+    monkeypatch.setattr(output, "on_terminal", lambda: True)
+    monkeypatch.setenv("COLUMNS", "200")
     shown = await mqadmin("groupStatus", "-n", name_server)
     as_json = await mqadmin("groupStatus", "-n", name_server, "--json")
 
-    assert [line.split()[1:] for line in shown.lines[2:]] == [
+    assert [line.split()[1] for line in piped.lines[1:]] == ["n0"]
+    assert f"n1 of {GROUP} is down" in piped.err
+    rows = [re.findall(r"[\w-]+", line)[1:] for line in shown.lines if GROUP in line]
+    assert rows[1:] == [
         ["n1", "-", "DOWN", "-", "-", "-", "-", "-"],
         ["n2", "-", "SILENT", "-", "-", "-", "7", "3"],
     ]
