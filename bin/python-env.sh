@@ -330,8 +330,8 @@ ensure_venv() {
     is_installed "${1:-}" || install_locked "${1:-}" || exit
 }
 
-# has_local: true if the environment has a version of ledgermq that has the commands of the drills.
+# has_local [FOLDER]: true if the environment's version of ledgermq has ledgermq/local/FOLDER.
 has_local() {
-    set -- "$venv"/lib/python*/site-packages/ledgermq/local/faults
+    set -- "$venv"/lib/python*/site-packages/ledgermq/local/"${1:-}"
     [ -x "$python" ] && [ -d "$1" ]
 }
