@@ -16,8 +16,6 @@ from ledgermq.local.faults.signals import slowed
 from ledgermq.local.load import Load, Shape
 from ledgermq.local.machine.waiting import wait_for
 
-from .effects import PROBE_TOPIC
-
 # A group limits its transfers, but does not count one whose node stays slow afterwards.
 _AFTER_TRANSFER_S = 7
 _CALM_S = 2
@@ -29,7 +27,8 @@ _SEND_PAUSE_S = 0.01
 def run(cluster: Cluster, group: str, tell: Callable[[str], None]) -> None:
     """Send to a broker group, and slow its leader until another node has taken over.
 
-    An idle group replaces no slow leader.
+    An idle group replaces no slow leader. The messages go to the topic with the group's name, which
+    exists already, so the user needs no right to create one.
 
     Raises:
         TrialError: the group lacks a node or a leader, accepts no message, or keeps its leader.
@@ -63,7 +62,7 @@ def run(cluster: Cluster, group: str, tell: Callable[[str], None]) -> None:
         error = f" ({load.problem})" if failed and load.problem else ""
         tell(f"  {len(ended):3} sends, {failed} failed, mean {mean_ms:6.1f} ms{error}")
 
-    shape = Shape(PROBE_TOPIC, queues=1, pause_s=_SEND_PAUSE_S, broker_group=group)
+    shape = Shape(group, queues=1, pause_s=_SEND_PAUSE_S, broker_group=group)
     with Load(settings.name_server, shape, note) as load:
         _require_send(load, group)
         sends.clear()
