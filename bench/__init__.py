@@ -1,1 +1,1 @@
-"""Benchmarks of ledgermq, Java RocketMQ, NATS JetStream and a bare echo server."""
+"""Benchmarks of ledgermq, and of the programs with which the documentation compares it."""

@@ -1,8 +1,8 @@
-"""Measures ledgermq beside Java RocketMQ, NATS JetStream, Kafka and a bare asyncio echo.
+"""Measures ledgermq beside Java RocketMQ and NATS JetStream.
 
     python -m bench list
-    python -m bench run --rows lean-128 --rows 'consume-*' --out build/bench
-    python -m bench run --rows path --starts 1
+    python -m bench run --rows lean-128 --rows 'fleet-few-*' --out build/bench
+    python -m bench run --rows secured --starts 1
     python -m bench run --rows 'nats-*' --baseline ../older-checkout
     python -m bench costs --rows nats-1k-64x1-cpu --only ours
     python -m bench costs --rows fleet-few-grpc-cpu --baseline ../older-checkout
@@ -191,7 +191,7 @@ def scale_command(out: Path, quick: bool, archive: bool) -> None:
     help="; ".join(f"{name}: {what}" for name, what in tail.SIDES.items()),
 )  # fmt: skip
 @click.option("--rate", default=2000, show_default=True, help="Messages of 1 KiB per second.")
-@click.option("--seconds", default=60.0, show_default=True, help="Of steady and of churn.")
+@click.option("--seconds", default=60.0, show_default=True, help="Of the scenario steady.")
 @click.option(
     "--keep", type=click.Path(file_okay=False, resolve_path=True, path_type=Path),
     help="Keep the stores and logs in this folder.",
@@ -264,18 +264,15 @@ def _prepare(groups: list[Group], checkouts: list[Path], *, quick: bool) -> Comm
     from tests.interop import jvm, proxy  # noqa: PLC0415
     from tests.support import go  # noqa: PLC0415
 
-    from . import java_load, outages, tools  # noqa: PLC0415
-    from .peers import java, kafka, ours, proxies  # noqa: PLC0415
+    from . import outages, tools  # noqa: PLC0415
+    from .peers import java, ours  # noqa: PLC0415
 
     fetches: dict[str, Callable[[], object]] = {
         rows.JAVA: java.fetch,
-        rows.JAVA_ALONE: java.fetch,
-        rows.JAVA_5_ALONE: lambda: java.fetch(java.VERSION_5),
         rows.JAVA_PROXY: proxy.class_path,
-        rows.JAVA_5_PROXY: proxies.fetch_java,
-        rows.KAFKA: kafka.class_path,
         rows.NATS: tools.build_nats,
         rows.NATS_SYNC: tools.build_nats,
+        rows.NATS_SECURED: tools.build_nats,
     }
     sides = {side for group in groups for side in group.sides}
     loads = [load for group in groups for load in group.loads]
@@ -285,12 +282,9 @@ def _prepare(groups: list[Group], checkouts: list[Path], *, quick: bool) -> Comm
             ours.installed(checkout)
         for side in sides & fetches.keys():
             fetches[side]()
-        if any(load.client == "java" for load in loads):
-            java_load.class_path()
         if any(load.kind == "outages" for load in loads):
             outages.fetch()
-        kafka_clients = tools.install_kafka_clients() if rows.KAFKA in sides else None
-        return Commands(tools.build_load(), last_cpu(), quick, kafka_clients)
+        return Commands(tools.build_load(), last_cpu(), quick)
     except (jvm.JavaMissingError, go.GoMissingError, LoadError, PeerError) as e:
         raise click.ClickException(str(e)) from None
 

@@ -38,9 +38,7 @@ def measure(
     peer: RemotingPeer, folder: Path, load: Load
 ) -> tuple[dict[str, float], dict[str, dict[str, Any]]]:
     """Run `load.count` faults; return the values, and the figures of each client."""
-    # The lite pull consumer of 5.x sends a request that Java's 4.9 brokers do not have.
-    skipped = "java5-lite" if peer.name.startswith("java-4") else ""
-    names = [name for name in OUTAGE_CLIENTS if name != skipped]
+    names = list(OUTAGE_CLIENTS)
     with Traffic(peer.name_server, folder, topic=load.name) as traffic:
         # One at a time: on a busy machine, clients that start together in a new JVM time out.
         for name in names:

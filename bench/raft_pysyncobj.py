@@ -1,6 +1,8 @@
 """Benchmark of pysyncobj's Raft core: three processes, one replicated method.
 
-    python -m bench.raft_pysyncobj --in-flight 64 --size 128 --seconds 5
+    python -m bench.raft_pysyncobj --in-flight 64 --seconds 5
+
+The leader makes proposals of 128 bytes, keeps a fixed number pending, and prints its rate as JSON.
 
 The settings are the fastest ones found: ticks in the main thread (another thread would compete for
 the interpreter); one message per entry for a single pending proposal, otherwise batches every 5 ms.
@@ -8,24 +10,27 @@ Its log is a list in memory, which is never compacted here, and nothing is writt
 nodes exchange pickled objects, so run it on loopback only.
 """
 
+import json
 import logging
+import multiprocessing
 import time
-from pathlib import Path
+from multiprocessing.connection import Connection
 from typing import Any
 
 import click
 
 from tests.support.ports import free_ports
 
-from .raft_core import Measured, RaftOptions, raft_options, run_members
-
 BATCH_S = 0.005
 # Longest wait of a tick for the network; a longer one than the batch period would delay batches.
 TICK_S = 0.001
+BODY = b"x" * 128
+WARM_UP_S = 1.0
+START_TIMEOUT_S = 30.0
 _MISSING = "pysyncobj is not installed: pip install 'ledgermq[test]', or pip install pysyncobj"
 
 
-def make_node(me: int, ports: list[int], options: RaftOptions) -> Any:
+def make_node(me: int, ports: list[int], in_flight: int) -> Any:
     """Create one member."""
     from pysyncobj import SyncObj, SyncObjConf, replicated  # noqa: PLC0415 - an extra
 
@@ -38,7 +43,7 @@ def make_node(me: int, ports: list[int], options: RaftOptions) -> Any:
             self.value = value
 
     addresses = [f"127.0.0.1:{port}" for port in ports]
-    batched = options.in_flight > 1
+    batched = in_flight > 1
     conf = SyncObjConf(
         autoTick=False,
         appendEntriesUseBatch=batched,
@@ -51,35 +56,34 @@ def make_node(me: int, ports: list[int], options: RaftOptions) -> Any:
     return Register(addresses[me], [a for i, a in enumerate(addresses) if i != me], conf=conf)
 
 
-def child(me: int, ports: list[int], _folder: Path, options: RaftOptions) -> Measured | None:
-    """Run one member until the measurement is over; the leader returns the result."""
+def member(me: int, ports: list[int], in_flight: int, seconds: float, report: Connection) -> None:
+    """Run one member. The leader reports the rate of the proposals made in the measured time."""
     # It logs hundreds of warnings about applied entries in a healthy group.
     logging.basicConfig(level=logging.ERROR)
-    node, measured = make_node(me, ports, options), Measured(options)
-    body = b"x" * options.size
+    node = make_node(me, ports, in_flight)
+    # The parent process ends followers.
+    while not (node.isReady() and leads(node)):
+        node.doTick(TICK_S)
+    begin = time.perf_counter() + WARM_UP_S
+    end = begin + seconds
+    commits: list[float] = []
 
     def propose() -> None:
         started = time.perf_counter()
 
         def done(_: object, error: int) -> None:
-            if error:
-                measured.fail(f"fail reason {error}")
-            else:
-                measured.note(started, time.perf_counter())
-            if not measured.over():
+            if (now := time.perf_counter()) < end:
+                if not error and started >= begin:
+                    commits.append(now)
                 propose()
 
-        node.put(body, callback=done)
+        node.put(BODY, callback=done)
 
-    # The parent process ends followers.
-    while not (node.isReady() and leads(node)):
-        node.doTick(TICK_S)
-    measured.begin()
-    for _ in range(options.in_flight):
+    for _ in range(in_flight):
         propose()
-    while not measured.over():
+    while time.perf_counter() < end:
         node.doTick(TICK_S)
-    return measured
+    report.send(round(len(commits) / (commits[-1] - begin), 1) if commits else 0.0)
 
 
 def leads(node: Any) -> bool:
@@ -90,15 +94,24 @@ def leads(node: Any) -> bool:
 
 
 @click.command(help=__doc__)
-@raft_options
-def main(in_flight: int, size: int, seconds: float, warm_up: float, folder: Path | None) -> None:
+@click.option("--in-flight", default=64, show_default=True, help="pending proposals")
+@click.option("--seconds", default=5.0, show_default=True)
+def main(in_flight: int, seconds: float) -> None:
     """The command line."""
     try:
         import pysyncobj  # noqa: F401, PLC0415 - an extra
     except ImportError:
         raise click.ClickException(_MISSING) from None
-    options = RaftOptions(in_flight, size, seconds, warm_up)
-    run_members(child, free_ports(3), folder or Path(), options)
+    context, ports = multiprocessing.get_context("spawn"), free_ports(3)
+    rate, report = context.Pipe(duplex=False)
+    # Daemon processes are ended when this one exits.
+    for me in range(len(ports)):
+        context.Process(
+            target=member, args=(me, ports, in_flight, seconds, report), daemon=True
+        ).start()
+    if not rate.poll(START_TIMEOUT_S + WARM_UP_S + seconds):
+        raise click.ClickException("no member led and reported in time")
+    click.echo(json.dumps({"per_s": rate.recv()}))
 
 
 if __name__ == "__main__":

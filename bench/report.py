@@ -11,14 +11,11 @@ from .shapes import Row
 
 _UNITS = {
     "per_s": "/s",
-    "pull_per_s": "/s",
     "p50_us": " us",
     "p99_us": " us",
     "gap_ms": " ms",
     "start_s": " s",
-    "recovery_s": " s",
     "pss_mb": " MB",
-    "largest_mb": " MB",
     "leader_peak_mb": " MB",
     "leader_cpu_us": " us",
     "follower_cpu_us": " us",

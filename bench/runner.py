@@ -28,11 +28,10 @@ SCHEMA = 1
 RESULT_FILE = "result.json"
 # Time of a load in addition to its measured seconds: program start, creation of topics.
 _OVERHEAD_S = 0.5
+# The same for a fleet with many topics.
+_MANY_TOPICS_S = 5.0
 # Expected seconds of the other kinds of loads.
-_KIND_S = {
-    "consume": 6.0, "failover": measures.OUTAGE_S, "start": 0.0, "memory": 20.0, "raft": 8.0,
-    "grow": 200.0, "recover": 3.0, "backlog": 4.0,
-}  # fmt: skip
+_KIND_S = {"failover": measures.OUTAGE_S, "start": 0.0, "memory": 20.0, "backlog": 4.0}
 _QUICK_WARM_UP = 0.3
 # Expected seconds of one fault of the kind "outages"; the average of the sides.
 _FAULT_S = 25.0
@@ -153,13 +152,13 @@ class Run:
         own = _KIND_S.get(load.kind)
         if own is not None:
             return own
-        opening_s = measures.OPEN_S + measures.CALM_S if load.topics > 1 else 0.0
-        return opening_s + self.options.seconds + self.commands.warm_up_s(load) + _OVERHEAD_S
+        opening_s = _MANY_TOPICS_S if load.topics > 1 else 0.0
+        return opening_s + self.options.seconds + self.commands.warm_up_s + _OVERHEAD_S
 
     def _warm_up_s(self, start: Start) -> float:
         """Return the warm-up; 0 if it would distort the measured start, outage or memory."""
         kinds = {load.kind for _, load, _ in start.steps()}
-        if kinds <= {"failover", "outages", "start", "memory", "raft"}:
+        if kinds <= {"failover", "outages", "start", "memory"}:
             return 0.0
         seconds = self.sides[start.side].warm_up_s * (_QUICK_WARM_UP if self.options.quick else 1)
         return min(seconds, self.options.max_warm_up_s or seconds)
@@ -227,7 +226,7 @@ def keep_logs(folder: Path, target: Path) -> None:
 
 
 _SHOWN = (
-    "per_s", "pull_per_s", "p50_us", "p99_us", "gap_ms", "start_s", "recovery_s", "pss_mb",
+    "per_s", "p50_us", "p99_us", "gap_ms", "start_s", "pss_mb",
     "all_cpu_us", "load_cpu_us", "jit_cpu", "others_cpu", "pause_s",
 )  # fmt: skip
 

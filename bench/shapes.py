@@ -4,15 +4,12 @@ from dataclasses import dataclass
 from typing import Literal
 
 Kind = Literal[
-    "send", "consume", "lagging", "flow", "fleet", "backlog", "live", "single-sends",
-    "failover", "outages", "start", "memory", "raft", "grow", "recover", "archive",
-]  # fmt: skip
-# "python" uses asyncio, "blocking" is a blocking Python client.
-Client = Literal["lean", "java", "python", "blocking"]
+    "send", "flow", "fleet", "backlog", "failover", "outages", "start", "memory", "archive"
+]
 Metric = str
 
 # These kinds measure a start or a fresh cluster, or leave a damaged one behind.
-_NEED_OWN_START = {"failover", "outages", "start", "memory", "grow", "recover", "archive"}
+_NEED_OWN_START = {"failover", "outages", "start", "memory", "archive"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,17 +19,14 @@ class Load:
     Attributes:
         name: unique in its group.
         kind: selects the function in `measures.py`.
-        client: the load program.
-        connections: connections, threads or tasks.
+        connections: connections of the load generator.
         in_flight: unanswered sends per connection.
         size: bytes of a body.
         batch: messages per request.
-        topics: number of topics, used in turn.
+        topics: number of topics of a fleet.
         queues: queues per topic.
-        rate: messages/s to send; 0: as many as possible.
+        rate: messages/s that a flow or a fleet sends; 0: as many as possible.
         count: messages to read, or in the log; limit of a flow; or number of failovers.
-        cold: remove the log from the page cache first.
-        tls: encrypt the connections to brokers (only the Python client).
         graceful: end the leader with SIGTERM instead of SIGKILL.
         groups: consumer groups of a flow.
         variant: how a flow sends or consumes; see `load/flow_*.go` and `load/fleet.go`.
@@ -43,7 +37,6 @@ class Load:
 
     name: str
     kind: Kind = "send"
-    client: Client = "lean"
     connections: int = 1
     in_flight: int = 1
     size: int = 128
@@ -52,8 +45,6 @@ class Load:
     queues: int = 8
     rate: int = 0
     count: int = 0
-    cold: bool = False
-    tls: bool = False
     graceful: bool = False
     groups: int = 1
     variant: str = ""

@@ -41,12 +41,8 @@ class Bench:
     made: dict[str, int] = field(default_factory=dict)
 
     def ready_topic(self, topic: str, load: Load) -> None:
-        """Create the topic of the load; the generator creates NATS streams and multiple topics."""
-        if (
-            self.side.protocol in {"remoting", "grpc"}
-            and load.topics == 1
-            and topic not in self.made
-        ):
+        """Create the topic of the load; the generator creates NATS streams."""
+        if self.side.protocol in {"remoting", "grpc"} and topic not in self.made:
             self.peer.create_topic(topic, load.queues)
             self.made[topic] = 0
 

@@ -1,16 +1,14 @@
 """Versions of all measured programs and tools."""
 
 import platform
-import re
 import shutil
 import subprocess
 from functools import cache
-from importlib import metadata
 
 from ledgermq import __version__
 
 from .programs import ROOT
-from .tools import KAFKA_CLIENTS, NATS_VERSION
+from .tools import NATS_VERSION
 
 _TIMEOUT_S = 10.0
 
@@ -26,25 +24,15 @@ def versions() -> dict[str, str]:
         "java": _first_line("java", "-version"),
         **_jars(),
         "nats-server": NATS_VERSION,
-        "kafka clients": ", ".join(re.findall(r"\S+==\S+", KAFKA_CLIENTS.read_text("utf-8"))),
-        "pysyncobj": _package("pysyncobj"),
     }
     return {name: version for name, version in found.items() if version}
 
 
 def _jars() -> dict[str, str]:
     from tests.interop.java_peer import DEFAULT_VERSION  # noqa: PLC0415 - needs pytest's package
+    from tests.interop.proxy import VERSION as PROXY_VERSION  # noqa: PLC0415
 
-    from .peers import java, kafka  # noqa: PLC0415
-
-    return {"rocketmq": DEFAULT_VERSION, "rocketmq 5": java.VERSION_5, "kafka": kafka.VERSION}
-
-
-def _package(name: str) -> str:
-    try:
-        return metadata.version(name)
-    except metadata.PackageNotFoundError:
-        return ""
+    return {"rocketmq": DEFAULT_VERSION, "rocketmq proxy": PROXY_VERSION}
 
 
 def _first_line(*argv: str) -> str:

@@ -15,7 +15,6 @@ var chores = map[string]func(*rocketCrowd) (int64, error){
 	"fill":    (*rocketCrowd).fill,
 	"replay":  (*rocketCrowd).replay,
 	"connect": (*rocketCrowd).connect,
-	"visit":   (*rocketCrowd).visit,
 }
 
 // chore runs `load chore`.
@@ -90,23 +89,6 @@ func (r *rocketCrowd) replay() (int64, error) {
 func (r *rocketCrowd) connect() (int64, error) {
 	return r.paced(int(r.o.count), func(n int) error {
 		_, err := r.newcomer(n).start(true)
-		return err
-	})
-}
-
-// visit is like connect, but each consumer pulls, and closes its connection after --patience.
-func (r *rocketCrowd) visit() (int64, error) {
-	return r.paced(1+int(2*r.o.rate*r.o.patience.Seconds()), func(n int) error {
-		c := r.newcomer(n)
-		for queue := range r.o.queues {
-			c.queues = append(c.queues, &pulledQueue{topic: c.topic, id: queue})
-		}
-		l, err := c.start(true)
-		if err == nil {
-			time.Sleep(r.o.patience)
-			c.repeat(l, 0)
-			l.close()
-		}
 		return err
 	})
 }

@@ -19,7 +19,7 @@ var errTooLong = errors.New("an answer of more than 32 MiB")
 type slot struct {
 	token uint32
 	busy  bool
-	// When the request was sent, or was due; ns of now().
+	// When the request was sent; ns of now().
 	since int64
 }
 

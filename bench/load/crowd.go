@@ -15,18 +15,6 @@ import (
 	"time"
 )
 
-// crowdSystem is a cluster with many topics and consumers. Consumer group n reads topic n.
-type crowdSystem interface {
-	// create makes the topics and the consumer groups, unless they exist.
-	create() error
-	// join starts all consumers.
-	join(arrived func(body []byte)) error
-	// send calls `acknowledged` once, from any goroutine.
-	send(topic string, queue, sequence int, body []byte, acknowledged func())
-	// resumptions returns how long each consumer that lost its connection since the last call has paused.
-	resumptions() []time.Duration
-}
-
 // crowdRun sends at a fixed rate. A latency counts from the tick in which the message was due.
 type crowdRun struct {
 	o     *options
@@ -52,11 +40,7 @@ type window struct {
 // crowd runs `load crowd`. It prints "ready", and then one window for each two lines of input.
 func crowd(o *options) (*result, error) {
 	debug.SetGCPercent(400)
-	connect := map[string]func(*options) (crowdSystem, error){"rocketmq": newRocketCrowd, "kafka": newKafkaCrowd}
-	system, err := connect[o.system](o)
-	if err != nil {
-		return nil, err
-	}
+	system := &rocketCrowd{o: o}
 	if err := system.create(); err != nil {
 		return nil, err
 	}
@@ -71,11 +55,7 @@ func crowd(o *options) (*result, error) {
 			r.note(r.arrived, int(binary.BigEndian.Uint64(got[8:])))
 		}
 	}
-	if o.pause { // the caller starts consumers of its own, which this program does not see
-		r.arrived = r.acknowledged
-		fmt.Println("created")
-		bufio.NewScanner(os.Stdin).Scan()
-	} else if err := system.join(arrived); err != nil {
+	if err := system.join(arrived); err != nil {
 		return nil, err
 	}
 	r.begin = time.Now()
@@ -92,7 +72,7 @@ func crowd(o *options) (*result, error) {
 	return &result{}, nil
 }
 
-func (r *crowdRun) produce(system crowdSystem, body []byte) {
+func (r *crowdRun) produce(system *rocketCrowd, body []byte) {
 	for n := range r.sent {
 		time.Sleep(time.Until(r.due(n)))
 		own := slices.Clone(body)
@@ -120,7 +100,7 @@ func (r *crowdRun) note(times []time.Duration, sequence int) {
 }
 
 // window waits up to --patience for the messages from `first` to before `end`.
-func (r *crowdRun) window(first, end int, system crowdSystem) *window {
+func (r *crowdRun) window(first, end int, system *rocketCrowd) *window {
 	for deadline := time.Now().Add(r.o.patience); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		r.lock.Lock()
 		isOpen := slices.Contains(r.acknowledged[first:end], 0) || slices.Contains(r.arrived[first:end], 0)

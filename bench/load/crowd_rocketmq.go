@@ -25,6 +25,7 @@ const (
 )
 
 // rocketCrowd makes the requests of Java's producer and push consumer, at the leader only.
+// Consumer group n reads topic n.
 type rocketCrowd struct {
 	o *options
 
@@ -36,8 +37,6 @@ type rocketCrowd struct {
 	pauses    []time.Duration
 	pausing   sync.Mutex
 }
-
-func newRocketCrowd(o *options) (crowdSystem, error) { return &rocketCrowd{o: o}, nil }
 
 // dial connects to the leader, and asks the name server for another one while that fails.
 func (r *rocketCrowd) dial(bufferBytes int) (l *link, err error) {
@@ -74,7 +73,7 @@ func (r *rocketCrowd) producer(n int) (l *link, err error) {
 	return l, err
 }
 
-// create also gives each queue a message, because a queue that never had one costs nothing.
+// create makes the topics. It gives each queue a message, because a queue that never had one costs nothing.
 func (r *rocketCrowd) create() error {
 	l, err := r.producer(0)
 	if err != nil {
@@ -126,6 +125,7 @@ func (r *rocketCrowd) sendWith(properties, topic string, queue, sequence int, bo
 		r.o.group, topic, queue, time.Now().UnixMilli(), sequence, origin.UnixNano(), properties)
 }
 
+// resumptions returns how long each consumer that lost its connection since the last call has paused.
 func (r *rocketCrowd) resumptions() (pauses []time.Duration) {
 	r.pausing.Lock()
 	defer r.pausing.Unlock()
@@ -135,9 +135,6 @@ func (r *rocketCrowd) resumptions() (pauses []time.Duration) {
 
 // join gives each consumer group the same number of members.
 func (r *rocketCrowd) join(arrived func([]byte)) error {
-	if r.o.address != "" {
-		return joinByGrpc(r.o, arrived)
-	}
 	members := r.o.connections / r.o.groups
 	return each(members*r.o.groups, 32, func(n int) error {
 		group := n / members

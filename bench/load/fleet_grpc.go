@@ -3,6 +3,7 @@
 package main
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math/rand"
 	"net"
@@ -18,6 +19,7 @@ const (
 	callTimeout   = 30 * time.Second
 	grpcRetry     = 200 * time.Millisecond
 	grpcNoMessage = 40401
+	grpcWaitS     = 20
 	// Values of ClientType.
 	grpcProducer, grpcPushConsumer = 1, 2
 	// Message groups of a FIFO topic.
@@ -199,4 +201,26 @@ func protoText(number int, value string) []byte { return protoBytes(number, []by
 
 func protoParts(number int, parts ...[]byte) []byte {
 	return protoBytes(number, slices.Concat(parts...))
+}
+
+// protoField returns the first field with this number that `protoBytes` could have made; nil if there is none.
+func protoField(message []byte, number uint64) []byte {
+	data, _ := protoFind(message, number)
+	return data
+}
+
+// protoFind returns the first field with this number: its bytes, or its value if it is a number.
+func protoFind(message []byte, number uint64) ([]byte, uint64) {
+	for len(message) > 0 {
+		tag, tagBytes := binary.Uvarint(message)
+		value, valueBytes := binary.Uvarint(message[tagBytes:])
+		var data []byte
+		if message = message[tagBytes+valueBytes:]; tag&7 == 2 {
+			data, message = message[:value], message[value:]
+		}
+		if tag>>3 == number {
+			return data, value
+		}
+	}
+	return nil, 0
 }

@@ -23,7 +23,7 @@ const (
 	tick = time.Millisecond
 )
 
-// system is a client of RocketMQ, NATS or Kafka, for one topic that it has created. It passes errors to
+// system is a client of RocketMQ or NATS, for one topic that it has created. It passes errors to
 // tally.fail, and may call `acknowledged` and `arrived` from any goroutine.
 type system interface {
 	send(body []byte, sequence int, acknowledged func())
@@ -38,10 +38,9 @@ var systems = map[string]struct {
 	connect  func(*options, *tally) (system, error)
 	variants []string
 }{
-	"rocketmq": {newRocketMQ, []string{"", "transaction", "timer", "delay", "pop"}},
+	"rocketmq": {newRocketMQ, []string{"", "pop"}},
 	"fleet":    {newFleet, []string{"", "pop", "grpc"}},
 	"nats":     {newJetStream, []string{"", "ack-all"}},
-	"kafka":    {newKafka, []string{"", "no-linger"}},
 }
 
 // flowRun sends messages and consumes them in one process. A body starts with its sequence number and

@@ -8,16 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"time"
 )
 
 const (
-	// Values of a message's sysFlag.
-	transactionPrepared = 4
-	transactionCommit   = 8
-	// The delay of timers, equal to that of delay level 1.
-	timerDelay = time.Second
 	// Pops in flight per consumer group.
 	concurrentPops = 4
 	invisibleMs    = 30_000
@@ -28,14 +22,11 @@ const (
 	recordQueueAt    = 12
 	recordOffsetAt   = 20
 	recordBodySizeAt = 84
-	// The last digits of the message id in the response to a send are the position in the log.
-	positionDigits = 16
 )
 
 // rocketMQ makes the requests of Java's client: one send per message, and one long-polling pull per queue.
 //
-// Variants: transaction (a half message, then a one-way commit), timer, delay (level 1), and pop (with one
-// acknowledgement per message). With --address the sends enter at that broker.
+// The variant pop has one acknowledgement per message. With --address the sends enter at that broker.
 type rocketMQ struct {
 	o      *options
 	tally  *tally
@@ -48,7 +39,7 @@ func newRocketMQ(o *options, t *tally) (system, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := createTopics(o, brokers); err != nil {
+	if err := ensureTopic(o, brokers); err != nil {
 		return nil, err
 	}
 	r := &rocketMQ{o: o, tally: t, leader: brokers[0]}
@@ -63,42 +54,17 @@ func (r *rocketMQ) send(body []byte, sequence int, acknowledged func()) {
 }
 
 func (r *rocketMQ) sendTo(topic string, queue, sequence int, body []byte, acknowledged func()) {
-	sysFlag, properties, born := 0, "", time.Now()
-	switch r.o.variant {
-	case "delay":
-		properties = `\u0002DELAY\u00011`
-	case "timer":
-		properties = fmt.Sprintf(`\u0002TIMER_DELIVER_MS\u0001%d`, born.Add(timerDelay).UnixMilli())
-	case "transaction":
-		sysFlag, properties = transactionPrepared, `\u0002TRAN_MSG\u0001true\u0002PGROUP\u0001`+r.o.group
-	}
 	key := fmt.Sprintf("%016X%016X", origin.UnixNano(), sequence)
 	handle := func(a *answer) error {
 		err := a.unless("send", answerOK)
-		if err == nil && sysFlag == transactionPrepared {
-			err = r.commit(key, a)
-		}
 		if err == nil {
 			acknowledged()
 		}
 		return err
 	}
-	r.sends.call(codeSend, body, handle, `"a":"%s","b":"%s","c":"TBW102","d":"4","e":"%d","f":"%d","g":"%d",`+
-		`"h":"0","i":"UNIQ_KEY\u0001%s\u0002WAIT\u0001true%s","j":"0","k":"false","m":"false"`,
-		r.o.group, topic, queue, sysFlag, born.UnixMilli(), key, properties)
-}
-
-// commit ends the transaction of a half message.
-func (r *rocketMQ) commit(key string, sent *answer) error {
-	id := sent.field("msgId")
-	position, err := strconv.ParseInt(id[max(len(id)-positionDigits, 0):], 16, 64)
-	if err != nil {
-		return fmt.Errorf("no message id in the response to a half message: %s", sent.remark())
-	}
-	r.sends.call(codeEndTransaction, nil, nil, `"producerGroup":"%s","topic":"%s","tranStateTableOffset":"%s",`+
-		`"commitLogOffset":"%d","commitOrRollback":"%d","fromTransactionCheck":"false","msgId":"%s"`,
-		r.o.group, r.o.topic, sent.field("queueOffset"), position, transactionCommit, key)
-	return nil
+	r.sends.call(codeSend, body, handle, `"a":"%s","b":"%s","c":"TBW102","d":"4","e":"%d","f":"0","g":"%d",`+
+		`"h":"0","i":"UNIQ_KEY\u0001%s\u0002WAIT\u0001true","j":"0","k":"false","m":"false"`,
+		r.o.group, topic, queue, time.Now().UnixMilli(), key)
 }
 
 func (r *rocketMQ) join(group string, arrived func([]byte)) (func(), error) {

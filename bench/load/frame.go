@@ -9,19 +9,18 @@ import (
 
 // Codes of the RocketMQ protocol that the load uses.
 const (
-	codePull           = 11
-	codeUpdateOffset   = 15
-	codeCreateTopic    = 17
-	codeMaxOffset      = 30
-	codeHeartbeat      = 34
-	codeEndTransaction = 37
-	codeMembers        = 38
-	codeRoute          = 105
-	codeCreateGroup    = 200
-	codeSend           = 310
-	codeSendBatch      = 320
-	codePop            = 200050
-	codeAck            = 200051
+	codePull         = 11
+	codeUpdateOffset = 15
+	codeCreateTopic  = 17
+	codeMaxOffset    = 30
+	codeHeartbeat    = 34
+	codeMembers      = 38
+	codeRoute        = 105
+	codeCreateGroup  = 200
+	codeSend         = 310
+	codeSendBatch    = 320
+	codePop          = 200050
+	codeAck          = 200051
 
 	answerLost           = -2 // no code of the protocol: see dialLink
 	answerOK             = 0

@@ -56,10 +56,6 @@ type loop struct {
 	cpuBefore, cpu              time.Duration
 	times                       histogram
 	errors                      map[string]int64
-	// Open loop: requests sent so far, ns between two of them, and the next connection.
-	sent     int64
-	interval float64
-	turn     int
 	// Slots that pause after a failure, in the order in which they may send again.
 	resting []rest
 	stopped atomic.Bool
@@ -90,9 +86,6 @@ func newLoop(o *options, w wire, sockets []int, slots func(id int) int) (*loop, 
 		return nil, err
 	}
 	l := &loop{o: o, wire: w, poll: p, alive: len(sockets), errors: map[string]int64{}}
-	if o.rate > 0 {
-		l.interval = 1e9 / (o.rate / float64(o.batch))
-	}
 	for id, fd := range sockets {
 		l.conns = append(l.conns, newConn(id, fd, slots(id)))
 		if err := p.watch(fd, id, false, false); err != nil {
@@ -107,15 +100,12 @@ func (l *loop) run() (*result, error) {
 	l.stopOnSignal()
 	l.start = now()
 	l.end = l.start + int64(l.o.warmUp+l.o.duration)
-	if l.interval == 0 {
-		for _, c := range l.conns {
-			l.refill(c, l.start)
-		}
+	for _, c := range l.conns {
+		l.refill(c, l.start)
 	}
 	for at := l.start; !l.finished(at); at = now() {
 		l.wake(at)
-		l.sendDue(at)
-		events, err := l.poll.wait(l.nextTime()-at, l.interval > 0 && !l.over)
+		events, err := l.poll.wait(l.nextTime() - at)
 		if err != nil {
 			return nil, err
 		}
@@ -150,7 +140,7 @@ func (l *loop) finished(at int64) bool {
 		l.messages, l.times = 0, histogram{}
 		l.errors = map[string]int64{}
 	}
-	idle := l.alive == 0 || l.flying == 0 && l.interval == 0 && len(l.resting) == 0
+	idle := l.alive == 0 || l.flying == 0 && len(l.resting) == 0
 	if !l.over && (idle || at >= l.end || l.stopped.Load() || l.enough()) {
 		l.finish(at)
 	}
@@ -179,9 +169,6 @@ func (l *loop) nextTime() int64 {
 	if len(l.resting) > 0 {
 		next = min(next, l.resting[0].until)
 	}
-	if l.interval > 0 && l.flying+len(l.resting) < l.capacity() {
-		next = min(next, l.due())
-	}
 	return next
 }
 
@@ -194,9 +181,7 @@ func (l *loop) wake(at int64) {
 			continue
 		}
 		r.conn.free = append(r.conn.free, r.slot)
-		if l.interval == 0 {
-			l.refill(r.conn, at)
-		}
+		l.refill(r.conn, at)
 	}
 }
 
@@ -210,14 +195,11 @@ func (l *loop) serve(c *conn) {
 	if err == nil {
 		err = l.parse(c, at)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		l.lose(c, err)
-	case l.interval == 0:
-		l.refill(c, at)
-	default:
-		l.flush(c)
+		return
 	}
+	l.refill(c, at)
 }
 
 // parse handles all complete answers in the buffer.
@@ -275,15 +257,15 @@ func (l *loop) fail(name string, a *answer) {
 func (l *loop) refill(c *conn, at int64) {
 	if !l.over {
 		for len(c.free) > 0 {
-			l.send(c, at, at)
+			l.send(c, at)
 		}
 	}
 	l.flush(c)
 }
 
-// send adds one request; its latency is measured from since.
-func (l *loop) send(c *conn, since, at int64) {
-	i, s := c.take(since)
+// send adds one request.
+func (l *loop) send(c *conn, at int64) {
+	i, s := c.take(at)
 	c.out = l.wire.appendRequest(c.out, c, i, s.token, at)
 	l.flying++
 }

@@ -1,15 +1,14 @@
 // Load is the lean load generator of the benchmark: one process, one core. It has raw protocols,
-// except for flows with NATS and Kafka.
+// except for flows with NATS.
 //
 //	load send      sends to a name server's brokers or to one broker (codes 310 and 320)
 //	load pull      pulls a topic from its first message on (code 11)
-//	load echo      sends the frames of send to a server that only answers them
 //	load nats-send publishes to a JetStream stream and waits for its acknowledgements
 //	load grpc-send sends to a proxy for gRPC clients
 //	load outage    keeps one send in flight per connection while the leader changes
-//	load flow      sends and consumes at once, with RocketMQ, NATS or Kafka, and checks that all arrived
+//	load flow      sends and consumes at once, with RocketMQ or NATS, and checks that all arrived
 //	load backlog   consumes what a flow without consumer groups has sent, with the same check
-//	load crowd     sends at a fixed rate to many topics with many waiting consumers, with RocketMQ or Kafka
+//	load crowd     sends at a fixed rate to many topics with many waiting consumers
 //	load chore     does the work that runs beside a crowd: backlogs, replays, new clients
 //
 // It prints one JSON object; see result. Exit status: 0 if the load ran, even with errors; 1 if it
@@ -28,7 +27,6 @@ import (
 var commands = map[string]func(*options) (*result, error){
 	"send":      send,
 	"pull":      pull,
-	"echo":      echo,
 	"nats-send": natsSend,
 	"grpc-send": grpcSend,
 	"outage":    outage,

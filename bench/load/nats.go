@@ -20,13 +20,12 @@ var (
 
 // natsSender publishes messages; the last part of each reply subject is the token.
 type natsSender struct {
-	publishes [][]natsPublish // by connection
-	turns     []int           // by connection
+	publishes []natsPublish // by connection
 	body      []byte
 	sequence  uint64
 }
 
-// natsPublish is the line before a message on one subject.
+// natsPublish is the line before a message of one connection.
 type natsPublish struct {
 	line    []byte
 	tokenAt int
@@ -68,25 +67,16 @@ func newNatsSender(o *options) *natsSender {
 	}
 	copy(s.body[o.size:], lineEnd)
 	for id := range o.connections {
-		var own []natsPublish
-		for _, subject := range numbered(o.topic, ".", o.topics) {
-			start := "PUB " + subject + " " + inbox(id)
-			line := fmt.Sprintf("%s%d %d\r\n", start, opaqueBase, o.size)
-			own = append(own, natsPublish{[]byte(line), len(start)})
-		}
-		s.publishes = append(s.publishes, own)
-		s.turns = append(s.turns, id%len(own))
+		start := "PUB " + o.topic + " " + inbox(id)
+		line := fmt.Sprintf("%s%d %d\r\n", start, opaqueBase, o.size)
+		s.publishes = append(s.publishes, natsPublish{[]byte(line), len(start)})
 	}
 	return s
 }
 
-// appendRequest adds a message on the connection's next subject.
+// appendRequest adds a message.
 func (s *natsSender) appendRequest(dst []byte, c *conn, _ int, token uint32, _ int64) []byte {
-	publishes := s.publishes[c.id]
-	p := &publishes[s.turns[c.id]]
-	if s.turns[c.id]++; s.turns[c.id] == len(publishes) {
-		s.turns[c.id] = 0
-	}
+	p := &s.publishes[c.id]
 	at := len(dst) + p.tokenAt
 	dst = append(dst, p.line...)
 	putDecimal(dst[at:at+opaqueDigits], uint64(opaqueBase+token))
@@ -182,7 +172,7 @@ func ensureStream(o *options, server string) error {
 	found, err := n.stream("INFO", o.topic, nil)
 	if err == nil && found.Error != nil && found.Error.Code == 404 {
 		config, _ := json.Marshal(map[string]any{
-			"name": o.topic, "subjects": []string{o.topic, o.topic + ".>"},
+			"name": o.topic, "subjects": []string{o.topic},
 			"retention": "limits", "storage": "file", "num_replicas": o.replicas,
 			"max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "discard": "old",
 		})

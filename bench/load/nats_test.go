@@ -5,15 +5,12 @@ package main
 import "testing"
 
 func TestPublishHasItsInbox(t *testing.T) {
-	o := &options{topic: "s", topics: 2, size: 16, connections: 1}
+	o := &options{topic: "s", size: 16, connections: 1}
 	s := newNatsSender(o)
 	data := s.appendRequest(nil, &conn{}, 0, 7, 0)
-	want := "PUB s.0 " + inbox(0) + "100000007 16\r\n0000000000000001\r\n"
+	want := "PUB s " + inbox(0) + "100000007 16\r\n0000000000000001\r\n"
 	if string(data) != want {
 		t.Errorf("%q, not %q", data, want)
-	}
-	if data = s.appendRequest(nil, &conn{}, 0, 8, 0); string(data[:8]) != "PUB s.1 " {
-		t.Errorf("%q", data)
 	}
 }
 

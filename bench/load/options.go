@@ -65,29 +65,29 @@ func parseOptions(args []string) (*options, error) {
 }
 
 // commandNames are the commands in the order of the help text.
-var commandNames = []string{"send", "pull", "echo", "nats-send", "grpc-send", "outage", "flow", "backlog", "crowd", "chore"}
+var commandNames = []string{"send", "pull", "nats-send", "grpc-send", "outage", "flow", "backlog", "crowd", "chore"}
 
 // bind declares all flags; it returns the three times in seconds.
 func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64) {
 	o.bindPeers(flags)
-	flags.StringVar(&o.topic, "topic", "LoadTest", "topic, or stream of NATS; with --topics N the names are T-0 to T-(N-1)")
+	flags.StringVar(&o.topic, "topic", "LoadTest", "topic, or stream of NATS")
 	flags.StringVar(&o.group, "group", "LoadGroup", "producer or consumer group")
-	flags.IntVar(&o.topics, "topics", 1, "number of topics")
+	flags.IntVar(&o.topics, "topics", 1, "crowd, flow of a fleet: number of topics")
 	flags.IntVar(&o.queues, "queues", 8, "queues per topic and broker")
 	flags.IntVar(&o.connections, "connections", 1, "connections")
 	flags.IntVar(&o.inFlight, "in-flight", 1, "requests in flight per connection, at most")
 	flags.IntVar(&o.size, "size", 128, "bytes of a message's body")
 	flags.IntVar(&o.batch, "batch", 1, "messages per send; 1: single sends")
-	flags.Float64Var(&o.rate, "rate", 0, "messages/s offered, latency counts from when a send was due; 0: as fast as answers come")
+	flags.Float64Var(&o.rate, "rate", 0, "flow, crowd, chore: messages/s offered, latency counts from when a send was due; 0: as fast as answers come")
 	flags.Int64Var(&o.count, "count", 0, "pull, flow, backlog: end after so many messages")
 	flags.IntVar(&o.pullBatch, "pull-batch", 32, "messages per pull or pop, at most")
-	flags.StringVar(&o.system, "system", "rocketmq", "flow, backlog: rocketmq, nats or kafka; flow also: fleet")
+	flags.StringVar(&o.system, "system", "rocketmq", "flow, backlog: rocketmq or nats; flow also: fleet")
 	flags.StringVar(&o.variant, "variant", "", "flow, backlog: how the system sends or consumes; see flow_SYSTEM.go")
 	flags.IntVar(&o.groups, "groups", 1, "flow, backlog: consumer groups")
-	flags.BoolVar(&o.pause, "pause", false, "flow, backlog: before and after the measurement, print a word and wait for a line; crowd: instead of its consumers")
+	flags.BoolVar(&o.pause, "pause", false, "flow, backlog: before and after the measurement, print a word and wait for a line")
 	flags.BoolVar(&o.fifo, "fifo", false, "flow of a fleet: FIFO topics and groups")
 	flags.BoolVar(&o.idle, "idle", false, "flow: send only during the warm-up")
-	flags.StringVar(&o.chore, "chore", "fill", "chore: fill, replay, connect or visit; see chores.go")
+	flags.StringVar(&o.chore, "chore", "fill", "chore: fill, replay or connect; see chores.go")
 	flags.StringVar(&o.filter, "filter", "TAG:*", "chore replay: TAG:... or SQL92:...")
 	flags.Float64Var(&o.due, "due", 0, "chore fill: timers that are due in so many seconds")
 	flags.Float64Var(&o.spread, "spread", 0, "chore fill: and in a random part of so many more")
@@ -105,10 +105,10 @@ func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64)
 func (o *options) bindPeers(flags *flag.FlagSet) {
 	flags.StringVar(&o.nameServer, "name-server", "", "host:port of name servers, separated by ;")
 	flags.StringVar(&o.broker, "broker", "", "host:port of one broker, instead of a name server")
-	flags.StringVar(&o.address, "address", "", "echo, grpc-send: host:port of the server; flow: of the broker for sends, or of a fleet's proxy; crowd: of a proxy for its consumers")
-	flags.StringVar(&o.servers, "servers", "", "host:port of the servers of NATS or Kafka, separated by commas")
+	flags.StringVar(&o.address, "address", "", "grpc-send: host:port of the server; flow: of the broker for sends, or of a fleet's proxy")
+	flags.StringVar(&o.servers, "servers", "", "host:port of the servers of NATS, separated by commas")
 	flags.StringVar(&o.link, "link", "leader", "nats-send: connect to the stream's leader, or to all servers in turn")
-	flags.IntVar(&o.replicas, "replicas", 3, "replicas of a new stream of NATS or topic of Kafka")
+	flags.IntVar(&o.replicas, "replicas", 3, "replicas of a new stream of NATS")
 }
 
 // check returns an error for invalid options.
@@ -130,13 +130,13 @@ func (o *options) check() error {
 	case o.groups < 0:
 		return fmt.Errorf("--groups must be at least 0, not %d", o.groups)
 	case systems[o.system].connect == nil:
-		return fmt.Errorf("--system must be rocketmq, fleet, nats or kafka, not %q", o.system)
+		return fmt.Errorf("--system must be rocketmq, fleet or nats, not %q", o.system)
 	case !slices.Contains(systems[o.system].variants, o.variant):
 		return fmt.Errorf("--variant must be one of %q for %s, not %q", systems[o.system].variants, o.system, o.variant)
 	case o.system == "fleet" && (o.command != "flow" || o.groups != 1 || o.connections < o.topics):
 		return fmt.Errorf("--system fleet needs the command flow, --groups 1, and as many --connections as --topics")
 	case chores[o.chore] == nil:
-		return fmt.Errorf("--chore must be fill, replay, connect or visit, not %q", o.chore)
+		return fmt.Errorf("--chore must be fill, replay or connect, not %q", o.chore)
 	case o.link != "leader" && o.link != "all":
 		return fmt.Errorf("--link must be leader or all, not %q", o.link)
 	}
@@ -148,12 +148,11 @@ func (o *options) checkPeer() error {
 	flows, rocket := slices.Contains([]string{"flow", "backlog", "crowd", "chore"}, o.command), o.system == "rocketmq" || o.system == "fleet"
 	given := map[string]bool{
 		"--system rocketmq --name-server": !flows || !rocket || o.nameServer != "",
-		"--system nats|kafka --servers":   !flows || rocket || o.servers != "",
+		"--system nats --servers":         !flows || rocket || o.servers != "",
 		"crowd --rate and --groups":       o.command != "crowd" || (o.rate > 0 && o.groups > 0),
-		"crowd --system rocketmq|kafka":   o.command != "crowd" || o.system != "nats",
+		"crowd --system rocketmq":         o.command != "crowd" || o.system != "nats",
 		"--variant grpc --address":        o.variant != "grpc" || o.address != "",
 		"backlog --count":                 o.command != "backlog" || o.count > 0,
-		"echo --address":                  o.command != "echo" || o.address != "",
 		"grpc-send --address":             o.command != "grpc-send" || o.address != "",
 		"nats-send --servers":             o.command != "nats-send" || o.servers != "",
 		"outage --name-server":            o.command != "outage" || o.nameServer != "",
@@ -168,21 +167,6 @@ func (o *options) checkPeer() error {
 		}
 	}
 	return nil
-}
-
-// topicNames returns the topics of the run.
-func (o *options) topicNames() []string { return numbered(o.topic, "-", o.topics) }
-
-// numbered returns name itself for one, otherwise name-0, name-1, ….
-func numbered(name, separator string, n int) []string {
-	if n == 1 {
-		return []string{name}
-	}
-	names := make([]string, n)
-	for i := range names {
-		names[i] = fmt.Sprintf("%s%s%d", name, separator, i)
-	}
-	return names
 }
 
 // asTime converts seconds.

@@ -60,12 +60,12 @@ type outageRun struct {
 
 // outage runs `load outage`.
 func outage(o *options) (*result, error) {
-	o.inFlight, o.batch, o.topics = 1, 1, 1
+	o.inFlight, o.batch = 1, 1
 	brokers, err := findBrokers(o)
 	if err != nil {
 		return nil, err
 	}
-	if err := createTopics(o, brokers[:1]); err != nil {
+	if err := ensureTopic(o, brokers[:1]); err != nil {
 		return nil, err
 	}
 	begin := time.Now()

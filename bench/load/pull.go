@@ -46,7 +46,6 @@ func pull(o *options) (*result, error) {
 	if p.queues, err = sharedOut(o, brokers); err != nil {
 		return nil, err
 	}
-	o.rate = 0
 	sockets, err := connect(o, brokers)
 	if err != nil {
 		return nil, err

@@ -17,7 +17,7 @@ func testRecords(n int) []byte {
 }
 
 func testPuller() *puller {
-	o := &options{topic: "T", topics: 1, queues: 2, connections: 1, pullBatch: 32, group: "G"}
+	o := &options{topic: "T", queues: 2, connections: 1, pullBatch: 32, group: "G"}
 	queues, _ := sharedOut(o, []broker{{"b", ""}})
 	return &puller{queues: queues}
 }
@@ -51,7 +51,7 @@ func TestPullEnds(t *testing.T) {
 }
 
 func TestQueuesAreSharedOutAmongConnections(t *testing.T) {
-	o := &options{topic: "T", topics: 1, queues: 5, connections: 3, group: "G"}
+	o := &options{topic: "T", queues: 5, connections: 3, group: "G"}
 	queues, err := sharedOut(o, []broker{{"a", ""}, {"b", ""}})
 	if err != nil || len(queues[0]) != 3 || len(queues[1]) != 5 || len(queues[2]) != 2 {
 		t.Errorf("%d, %d and %d queues, %v", len(queues[0]), len(queues[1]), len(queues[2]), err)

@@ -114,21 +114,19 @@ func findBrokers(o *options) ([]broker, error) {
 	return found, err
 }
 
-// createTopics creates the topics of the run at every broker and waits for their routes.
-func createTopics(o *options, brokers []broker) error {
-	for _, topic := range o.topicNames() {
-		if o.nameServer != "" {
-			if r, err := routeOf(o.nameServer, topic, askTimeout); err == nil && r.has(brokers, o.queues) {
-				continue
-			}
-		}
-		for _, b := range brokers {
-			if err := createTopic(o, topic, b); err != nil {
-				return err
-			}
+// ensureTopic creates the topic of the run at every broker and waits for its route.
+func ensureTopic(o *options, brokers []broker) error {
+	if o.nameServer != "" {
+		if r, err := routeOf(o.nameServer, o.topic, askTimeout); err == nil && r.has(brokers, o.queues) {
+			return nil
 		}
 	}
-	return waitForRoutes(o, brokers)
+	for _, b := range brokers {
+		if err := createTopic(o, o.topic, b); err != nil {
+			return err
+		}
+	}
+	return waitForRoute(o, brokers)
 }
 
 func createTopic(o *options, topic string, b broker) error {
@@ -148,24 +146,18 @@ func createTopic(o *options, topic string, b broker) error {
 	return nil
 }
 
-func waitForRoutes(o *options, brokers []broker) error {
+func waitForRoute(o *options, brokers []broker) error {
 	if o.nameServer == "" {
 		return nil
 	}
-	for _, topic := range o.topicNames() {
-		what := fmt.Sprintf("%d queues in the route of topic %s", o.queues, topic)
-		err := waitFor(what, func() error {
-			r, err := routeOf(o.nameServer, topic, askTimeout)
-			if err == nil && !r.has(brokers, o.queues) {
-				err = fmt.Errorf("the route has %+v", r.Queues)
-			}
-			return err
-		})
-		if err != nil {
-			return err
+	what := fmt.Sprintf("%d queues in the route of topic %s", o.queues, o.topic)
+	return waitFor(what, func() error {
+		r, err := routeOf(o.nameServer, o.topic, askTimeout)
+		if err == nil && !r.has(brokers, o.queues) {
+			err = fmt.Errorf("the route has %+v", r.Queues)
 		}
-	}
-	return nil
+		return err
+	})
 }
 
 // waitFor retries until there is no error or the timeout is over.

@@ -13,16 +13,9 @@ func send(o *options) (*result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := createTopics(o, brokers); err != nil {
+	if err := ensureTopic(o, brokers); err != nil {
 		return nil, err
 	}
-	return sendTo(o, brokers)
-}
-
-// echo runs `load echo`: sends the frames of send to a server that only answers them.
-func echo(o *options) (*result, error) { return sendTo(o, []broker{{"", o.address}}) }
-
-func sendTo(o *options, brokers []broker) (*result, error) {
 	sockets, err := connect(o, brokers)
 	if err != nil {
 		return nil, err
@@ -56,14 +49,11 @@ func connect(o *options, brokers []broker) ([]int, error) {
 	return sockets, nil
 }
 
-// placesAt returns all queues at a broker, ordered by queue number, so that successive entries have
-// different topics.
+// placesAt returns all queues at a broker.
 func placesAt(o *options, b broker) []place {
 	var places []place
 	for queue := range o.queues {
-		for _, topic := range o.topicNames() {
-			places = append(places, place{topic, b.name, queue})
-		}
+		places = append(places, place{o.topic, b.name, queue})
 	}
 	return places
 }

@@ -35,7 +35,7 @@ func readSent(t *testing.T, data []byte) (all []sent) {
 }
 
 func testOptions(batch int) *options {
-	return &options{topic: "T", topics: 1, queues: 3, size: 32, batch: batch, group: "G"}
+	return &options{topic: "T", queues: 3, size: 32, batch: batch, group: "G"}
 }
 
 func TestSingleSends(t *testing.T) {
@@ -88,18 +88,6 @@ func TestBatchHoldsRecords(t *testing.T) {
 	}
 	if n != 3 || len(keys) != 3 {
 		t.Errorf("%d records, properties %v", n, keys)
-	}
-}
-
-func TestTopicsChangeWithEverySend(t *testing.T) {
-	o := testOptions(1)
-	o.topics = 2
-	topics := ""
-	for _, p := range placesAt(o, broker{}) {
-		topics += p.topic + " "
-	}
-	if topics != "T-0 T-1 T-0 T-1 T-0 T-1 " {
-		t.Error(topics)
 	}
 }
 

@@ -14,9 +14,6 @@ const (
 	dialTimeout = 3 * time.Second
 	// Most events that one call of wait reports.
 	eventsAtOnce = 256
-	// Timer slack: how late the kernel may end a wait; its default is 50 us.
-	timerSlackNs    = 1000
-	prSetTimerSlack = 29
 )
 
 // poller waits for sockets. The runtime's own poller would cost an empty read and a goroutine switch
@@ -32,8 +29,6 @@ func newPoller() (*poller, error) {
 	if err != nil {
 		return nil, fmt.Errorf("epoll_create: %w", err)
 	}
-	// Without support in the kernel, the times are only less exact.
-	_, _, _ = syscall.RawSyscall(syscall.SYS_PRCTL, prSetTimerSlack, timerSlackNs, 0)
 	return &poller{fd: fd}, nil
 }
 
@@ -50,16 +45,9 @@ func (p *poller) watch(fd, id int, writing, known bool) error {
 	return syscall.EpollCtl(p.fd, operation, fd, &event)
 }
 
-// wait returns the ready sockets after at most the given ns. The time is rounded up to ms, unless it
-// must be exact, which costs another system call.
-func (p *poller) wait(ns int64, exact bool) ([]syscall.EpollEvent, error) {
+// wait returns the ready sockets after at most the given ns, rounded up to ms.
+func (p *poller) wait(ns int64) ([]syscall.EpollEvent, error) {
 	ms := int((max(ns, 0) + 999_999) / 1_000_000)
-	if exact && ns > 0 {
-		if err := p.sleep(ns); err != nil {
-			return nil, err
-		}
-		ms = 0
-	}
 	// A raw call, like all calls of the loop: during other system calls the runtime wakes a thread every
 	// 20 us, which costs more than the messages.
 	n, _, errno := syscall.RawSyscall6(syscall.SYS_EPOLL_PWAIT, uintptr(p.fd),
@@ -71,21 +59,6 @@ func (p *poller) wait(ns int64, exact bool) ([]syscall.EpollEvent, error) {
 		return nil, nil
 	}
 	return nil, fmt.Errorf("epoll_wait: %w", errno)
-}
-
-// sleep waits until a socket is ready or the time is over.
-func (p *poller) sleep(ns int64) error {
-	waited := struct {
-		fd              int32
-		events, revents int16
-	}{int32(p.fd), 1, 0}
-	limit := syscall.NsecToTimespec(ns)
-	_, _, errno := syscall.RawSyscall6(syscall.SYS_PPOLL, uintptr(unsafe.Pointer(&waited)), 1,
-		uintptr(unsafe.Pointer(&limit)), 0, 0, 0)
-	if errno != 0 && errno != syscall.EINTR {
-		return fmt.Errorf("ppoll: %w", errno)
-	}
-	return nil
 }
 
 // takeOver returns the raw socket of a connection and closes the connection for the runtime.

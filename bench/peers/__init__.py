@@ -1,7 +1,6 @@
 """The measured servers, which run as real processes, each in its own folder.
 
-`ours` and `java` use RocketMQ's protocol, `nats` and `kafka` their own. `echo` shows the limit of
-an asyncio server, and `proxy_floor` that of a gRPC proxy in Python.
+`ours` and `java` use RocketMQ's protocol, and `nats` uses its own.
 
     with ours.group(folder, flush="SYNC_FLUSH") as peer:
         peer.create_topic("T", queues=8)
@@ -13,7 +12,6 @@ process had ended by itself, because the figures are wrong then.
 """
 
 import atexit
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Mapping
@@ -25,12 +23,6 @@ _SHOWN_CHARS = 2000
 
 class PeerError(Exception):
     """A peer could not be started or does not answer; the text ends with its logs."""
-
-
-def listens(port: int) -> bool:
-    """Whether a server accepts connections on this port."""
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, port)) == 0
 
 
 class Processes:

@@ -14,7 +14,6 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Self
 
-from bench.programs import environment
 from ledgermq.broker.archive.local_log import PIECE_BYTES
 from ledgermq.remoting.acl.credentials import ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE, Credentials
 from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
@@ -22,7 +21,6 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.send import SendMessageRequestV2
 from tests.support import go, wait_until
-from tests.support.access import ADMIN, write_rules
 from tests.support.cluster import ROOT, Cluster, Launcher, Node, PythonLauncher, ask
 from tests.support.masters import Masters
 from tests.support.requests import DEFAULT_TOPIC, topic_request
@@ -184,13 +182,6 @@ class RemotingPeer:
         """Start a process again, and wait until the name server lists it."""
         self.cluster.restart(self._node(name))
 
-    def recovery_s(self, name: str) -> float:
-        """Start a killed process; returns the seconds until a message is acknowledged again."""
-        begin = time.monotonic()
-        self.cluster.spawn(self._node(name))
-        self._until(self._accepts_messages, self.cluster.launcher.start_timeout_s)
-        return time.monotonic() - begin
-
     def create_topic(self, topic: str, queues: int) -> None:
         """Create a topic, and wait until clients find it.
 
@@ -282,7 +273,6 @@ def group(
     folder: Path,
     *,
     flush: str = "ASYNC_FLUSH",
-    brokers: int = 3,
     conf: Mapping[str, str] | None = None,
     launcher: Launcher | None = None,
     name: str = "ledgermq",
@@ -290,19 +280,8 @@ def group(
     """Make a name server and a replicating group; flush: "SYNC_FLUSH" or "ASYNC_FLUSH"."""
     extra = settings(flush, conf)
     launcher = launcher or InstalledLauncher()
-    cluster = Cluster(folder, brokers=brokers, extra_conf=extra, launcher=launcher)
+    cluster = Cluster(folder, brokers=3, extra_conf=extra, launcher=launcher)
     return RemotingPeer(f"{name} group {flush}", cluster)
-
-
-@contextmanager
-def group_with_accounts(folder: Path, launcher: Launcher) -> Iterator[RemotingPeer]:
-    """A group that checks accounts; until it ends, programs that this one starts have the keys."""
-    write_rules(folder / "conf")
-    with (
-        environment({"ROCKETMQ_HOME": str(folder)} | variables_of(ADMIN)),
-        group(folder, conf={"aclEnable": "true"}, launcher=launcher) as peer,
-    ):
-        yield peer
 
 
 def variables_of(keys: Credentials) -> dict[str, str]:
@@ -326,20 +305,10 @@ def group_with_archive(
         yield stack.enter_context(group(folder, conf=conf, launcher=launcher))
 
 
-def single(
-    folder: Path,
-    *,
-    flush: str = "ASYNC_FLUSH",
-    conf: Mapping[str, str] | None = None,
-    launcher: Launcher | None = None,
-    name: str = "ledgermq",
-) -> RemotingPeer:
+def single(folder: Path, launcher: Launcher) -> RemotingPeer:
     """Make a name server and one master without replication (brokerRole ASYNC_MASTER)."""
-    extra = settings(flush, conf)
-    masters = Masters(
-        folder, ["broker-a"], extra_conf=extra, launcher=launcher or InstalledLauncher()
-    )
-    return RemotingPeer(f"{name} single {flush}", masters)
+    masters = Masters(folder, ["broker-a"], extra_conf=settings("ASYNC_FLUSH"), launcher=launcher)
+    return RemotingPeer("ledgermq single ASYNC_FLUSH", masters)
 
 
 def settings(flush: str, conf: Mapping[str, str] | None = None) -> dict[str, str]:

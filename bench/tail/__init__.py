@@ -2,7 +2,7 @@
 
     python -m bench tail small medium large                    # only the load
     python -m bench tail small medium --scenario all           # and each routine job beside it
-    python -m bench tail medium --side ledgermq --side java --side kafka
+    python -m bench tail medium --side ledgermq --side java
 
 The load is `load crowd`, and the work beside it `load chore`. Compare only rows of one run.
 """
@@ -12,10 +12,7 @@ from typing import NamedTuple
 SIDES = {
     "ledgermq": "consumers that make the requests of Java's",
     "secured": "the same with users and TLS",
-    "grpc": "simple consumers through mqproxy",
-    "java-consumers": "Java's push consumers, with a tag",
     "java": "Java's DLedger group",
-    "kafka": "three nodes of Kafka",
 }
 
 

@@ -3,12 +3,11 @@
 import json
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from bench import proc
-from bench.programs import Program, flags, python
+from bench.programs import Program
 from ledgermq.base.net.open_files import raise_file_limit
 from ledgermq.remoting.bodies.route import TERM
 
@@ -23,8 +22,6 @@ HEAD = (
 )
 _SHORTEST_S = 6
 _START_S = 900
-# A client for each consumer would need 20,000 threads.
-_JAVA_CLIENTS = 20
 # The load ends by itself after this time, and the scenarios' own.
 _LONGEST_S = 1800
 # A message that has not arrived this long after its scenario counts as missing.
@@ -42,59 +39,35 @@ def measure(
     with started(side, SIZES[size], folder / f"{side}-{size}", load, seconds) as site:
         command = site.command(
             "crowd", topics=topics, groups=groups, connections=connections, size=MESSAGE_BYTES,
-            rate=rate, seconds=_LONGEST_S + 2 * seconds, pause=side == "java-consumers",
-            address=side == "grpc" and site.peer.proxy_address, patience=_PATIENCE_S,
+            rate=rate, seconds=_LONGEST_S + 2 * seconds, patience=_PATIENCE_S,
         )  # fmt: skip
-        with Program(command) as crowd, _java_consumers(site, crowd, side) as java:
+        with Program(command) as crowd:
             crowd.await_word("ready", _START_S)
             time.sleep(WARM_UP_S.get(side, _SHORTEST_S) + connections / 500)
             for name in (name for name in names if backlog or name in AT_EVERY_SIZE):
-                row = _window(site, crowd, java, name)
+                row = _window(site, crowd, name)
                 yield {"side": side, "size": size, "scenario": name} | row
 
 
-@contextmanager
-def _java_consumers(site: Site, crowd: Program, side: str) -> Iterator[Program | None]:
-    if side != "java-consumers":
-        yield None
-        return
-    crowd.await_word("created", _START_S)
-    given = flags(name_server=site.peer.name_server, groups=site.size.groups, clients=_JAVA_CLIENTS)
-    with Program(python("bench.java_load", "crowd", *given)) as java:
-        java.await_word("ready", _START_S)
-        crowd.proceed()
-        yield java
-
-
-def _window(site: Site, crowd: Program, java: Program | None, name: str) -> Row:
+def _window(site: Site, crowd: Program, name: str) -> Row:
     steps = SCENARIOS[name](site)
     next(steps)
     term, end_s = _term(site), time.monotonic() + _SHORTEST_S
-    loads = {"load": crowd} | ({"java": java} if java else {})
-    with proc.usage({**site.peer.processes, **{n: p.pid for n, p in loads.items()}}) as used:
-        for load in loads.values():
-            load.proceed()
+    with proc.usage({**site.peer.processes, "load": crowd.pid}) as used:
+        crowd.proceed()
         own = next(steps)
         notes = dict(own or {})
         time.sleep(max(end_s - time.monotonic(), 0))
-    for load in loads.values():
-        load.proceed()
+    crowd.proceed()
     row: Row = json.loads(crowd.next_line(_START_S))
-    if java:
-        seen = json.loads(java.next_line(_START_S))
-        row["end_to_end_ms"] = [seen[f"{at}_us"] / 1000 for at in ("p50", "p99", "p999", "max")]
-        notes["consumed %"] = round(100 * seen["messages"] / row["messages"])
     next(steps, None)
     cores = {name: round(cpu_s / used.seconds, 2) for name, cpu_s in used.cpu_s.items()}
     others_s = used.machine_cpu_s - sum(used.cpu_s.values())
     notes |= {"elections": _term(site) - term, "missing": row["missing"]}
     if row["resumed"]:
         notes["ms until 99 % of the consumers resume"] = row["resume_ms"][1]
-    leader = site.peer.leader() if hasattr(site.peer, "leader") else ""
-    if "proxy" in cores:
-        notes["proxy, cores"] = cores["proxy"]
-    if leader:
-        notes["leader's MB"] = round(proc.pss_bytes(site.peer.processes[leader]) / 1e6)
+    leader = site.peer.leader()
+    notes["leader's MB"] = round(proc.pss_bytes(site.peer.processes[leader]) / 1e6)
     return row | {
         "cores": cores,
         "leader_cores": cores.get(leader, ""),
@@ -105,7 +78,7 @@ def _window(site: Site, crowd: Program, java: Program | None, name: str) -> Row:
 
 def _term(site: Site) -> int:
     """Return the leader's term; 0 for a server that reports none."""
-    return int(site.info().get(TERM, 0)) if hasattr(site.peer, "leader") else 0
+    return int(site.info().get(TERM, 0))
 
 
 def line(row: Row, first: Row) -> str:

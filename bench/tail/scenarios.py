@@ -4,18 +4,15 @@ A scenario is a generator. It prepares until its first `yield`, is measured unti
 gives its own figures, and then cleans up.
 """
 
-import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 
-from bench import proc, programs
-from bench.peers import PeerError, listens, secured
-from tests.support import wait_until
-from tests.support.ports import reserve_port
+from bench import programs
+from bench.peers import PeerError, secured
 
-from .site import Site, get
+from .site import Site
 
 Steps = Iterator[Mapping[str, float] | None]
 _LOG_FILE_BYTES = 1 << 30
@@ -65,22 +62,6 @@ def scrape(site: Site) -> Steps:
     yield {"bytes": max(len(site.metrics()) for _ in range(3))}
 
 
-def dashboard(site: Site) -> Steps:
-    """The dashboard's pages of the cluster, the topics and the consumer groups."""
-    port = reserve_port()
-    flags = "dashboard", "-n", site.peer.name_server, "-p", str(port)
-    with programs.Program(programs.python("ledgermq", *flags)):
-        wait_until(partial(listens, port), _PATIENCE_S, "the dashboard")
-        yield None
-        yield {"bytes": sum(len(get(port, page)) for page in ("/", "/topics", "/consumers"))}
-
-
-def progress(site: Site) -> Steps:
-    """`mqadmin consumerProgress` for all consumer groups."""
-    yield None
-    yield _admin(site, "consumerProgress")
-
-
 def query(site: Site) -> Steps:
     """`mqadmin queryMsgByKey`."""
     yield None
@@ -112,14 +93,6 @@ def new_groups(site: Site) -> Steps:
     yield None
     name = f"new{time.time_ns()}"
     yield site.chore("connect", topic="Backlog", group=name, groups=50, count=50, rate=10)
-
-
-def timers(site: Site) -> Steps:
-    """50,000 timers are due in the same millisecond."""
-    took_s = site.fill("Timers", 50_000, 100, due=10)["seconds"]
-    time.sleep(max(9 - took_s, 0))
-    yield None
-    yield None
 
 
 def new_file(site: Site) -> Steps:
@@ -156,33 +129,10 @@ def failover(site: Site) -> Steps:
     _catch_up(site, killed)
 
 
-def rebuild(site: Site) -> Steps:
-    """A follower starts with an empty disk."""
-    node = next(n for n in site.peer.cluster.nodes if n.name != site.peer.leader())
-    site.peer.kill9(node.name)
-    shutil.rmtree(node.folder / "store")
-    yield None
-    yield _catch_up(site, node.name)
-
-
-def churn(site: Site) -> Steps:
-    """20 TLS consumers a second connect, pull for 5 s, and leave; the leader's memory by thirds."""
-    pid, memory = site.peer.brokers[site.peer.leader()], {}
-    flags = {"topic": "Topic00000", "group": "visitors", "groups": 100, "rate": 20, "patience": 5}
-    yield None
-    for third in (1, 2, 3):
-        with programs.environment({secured.AUTHORITY_VARIABLE: str(site.authority)}):
-            site.chore("visit", count=int(site.seconds * 20 / 3), **flags)
-        memory[f"MB {third}"] = round(proc.pss_bytes(pid) / 1e6, 1)
-    yield memory
-
-
 # In the order of `--scenario all`.
 SCENARIOS: dict[str, Callable[[Site], Steps]] = {
     "steady": steady,
     "scrape": scrape,
-    "dashboard": dashboard,
-    "progress": progress,
     "query": query,
     "tag": partial(_replay, "TAG:refunded"),
     "sql": partial(_replay, "SQL92:price > 100"),
@@ -190,12 +140,9 @@ SCENARIOS: dict[str, Callable[[Site], Steps]] = {
     "big": big,
     "tls": tls,
     "new-groups": new_groups,
-    "timers": timers,
-    "churn": churn,
     "new-file": new_file,
     "retention": retention,
     "failover": failover,
-    "rebuild": rebuild,
 }
 # The others need a backlog, or are routine work only at some size.
 AT_EVERY_SIZE = frozenset({"steady", "failover"})

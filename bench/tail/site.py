@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import programs
-from bench.peers import HOST, java, kafka, ours, proxies, secured
+from bench.peers import HOST, java, ours, secured
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.support.certificates import Authority
@@ -21,7 +21,7 @@ from tests.support.users import ROOT
 from . import Size
 
 # Seconds of load before the first sample: a JVM compiles for minutes.
-WARM_UP_S = {"java-consumers": 60, "java": 90, "kafka": 240}
+WARM_UP_S = {"java": 90}
 MESSAGE_BYTES = 1024
 _CHORE_S = 900
 _HTTP_S = 60
@@ -45,37 +45,25 @@ def _metrics_port(node: Node) -> int:
     return _metrics_ports.setdefault(node.address, reserve_port())
 
 
-def get(port: int, path: str) -> str:
-    """Return a page of a server on this machine."""
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"http://{HOST}:{port}{path}", timeout=_HTTP_S) as response:
-        return str(response.read().decode())
-
-
 @dataclass
 class Site:
     """A started cluster.
 
     Attributes:
-        peer: a `RemotingPeer`, or a `KafkaGroup`.
         load: the load generator.
-        seconds: how long the scenarios `steady` and `churn` last.
+        seconds: how long the scenario `steady` lasts.
         authority: the file with which TLS clients verify our brokers.
     """
 
     size: Size
-    peer: Any
+    peer: ours.RemotingPeer
     load: Path
     seconds: float
     authority: Path
 
     def command(self, name: str, **flags: object) -> list[str]:
         """Return a command line of the load generator for this cluster."""
-        if isinstance(self.peer, kafka.KafkaGroup):
-            flags |= {"system": "kafka", "servers": self.peer.servers}
-        else:
-            flags |= {"name_server": self.peer.name_server}
-        return [str(self.load), name, *programs.flags(**flags)]
+        return [str(self.load), name, *programs.flags(name_server=self.peer.name_server, **flags)]
 
     def chore(self, name: str, **flags: object) -> dict[str, float]:
         """Run `load chore` to its end; return how much it has done, and how long that took."""
@@ -89,7 +77,10 @@ class Site:
 
     def metrics(self) -> str:
         """Return the metrics of the leader."""
-        return get(_metrics_port(self.peer.cluster.leader()), "/metrics")
+        url = f"http://{HOST}:{_metrics_ports[self.peer.leader_address()]}/metrics"
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(url, timeout=_HTTP_S) as response:
+            return str(response.read().decode())
 
     def info(self, address: str = "") -> Mapping[str, str]:
         """Return the runtime information of a broker, by default of the leader."""
@@ -115,12 +106,8 @@ def started(side: str, size: Size, folder: Path, load: Path, seconds: float) -> 
 
 
 def _peer(side: str, folder: Path, authority: Authority) -> Any:
-    if side == "kafka":
-        return kafka.KafkaGroup(folder)
     if side == "java":
         return java.group(folder)
-    if side == "grpc":
-        return proxies.mqproxy(folder, programs.ROOT)
     if side == "secured":
         return secured.group(folder, ours.InstalledLauncher(pure=False), tls=True)
     # Files expire only on request.

@@ -11,14 +11,18 @@ def planned(patterns, **options):
 
 
 def test_sides_take_turns_in_each_round():
-    assert planned(["echo"]) == [(s, ["echo"], [n]) for n in range(3) for s in ("ours", "echo")]
+    assert planned(["pure"]) == [(s, ["pure"], [n]) for n in range(3) for s in ("pure", "ours")]
 
 
 def test_groups_share_starts_and_rounds_are_divided_among_them():
-    assert planned(["echo", "cpu"], starts=2) == [
+    assert planned(["pure", "nats-128-1x1-cpu"], starts=2) == [
         (side, groups, rounds)
         for rounds in ([0, 2], [1])
-        for side, groups in (("ours", ["cpu", "echo"]), ("java", ["cpu"]), ("echo", ["echo"]))
+        for side, groups in (
+            ("pure", ["pure"]),
+            ("ours", ["pure", "nats-128"]),
+            ("nats", ["nats-128"]),
+        )
     ]
 
 
@@ -27,16 +31,18 @@ def test_a_group_that_kills_the_leader_keeps_its_own_starts():
 
 
 def test_a_baseline_is_compared_with_the_peer_and_with_this_checkout():
-    (group,) = rows.chosen(["path-10k", "path-follower", "path-sync-send"])
+    (group,) = rows.chosen(["secured-10k-users", "secured-10k-tls"])
     group = rows.with_baseline(group, our_sides(ROOT))
     assert {r.name: (r.ours, r.theirs, r.compared_load, r.bar) for r in group.rows} == {
-        "path-10k": ("ours", "nats", "10k-ack-all", 0.45),
-        "path-10k-baseline": ("baseline-ours", "nats", "10k-ack-all", None),
-        "path-10k-change": ("ours", "baseline-ours", "10k", None),
-        "path-follower": ("ours", "ours", "flat", 1.5),
-        "path-follower-baseline": ("baseline-ours", "baseline-ours", "flat", None),
-        "path-follower-change": ("ours", "baseline-ours", "follower", None),
-        "path-sync-send": ("ours", "kafka", "sync-send", 0.8),
+        "secured-10k-users": ("ours-users", "ours", "10k", 1.25),
+        "secured-10k-users-baseline": ("baseline-ours-users", "baseline-ours", "10k", None),
+        "secured-10k-users-change": ("ours-users", "baseline-ours-users", "10k", None),
+        "secured-10k-tls": ("ours-secured", "nats-secured", "10k-nats", 0.667),
+        "secured-10k-tls-baseline": ("baseline-ours-secured", "nats-secured", "10k-nats", None),
+        "secured-10k-tls-change": ("ours-secured", "baseline-ours-secured", "10k", None),
     }
-    assert group.sides == ("kafka", "baseline-ours", "ours", "nats")
+    assert group.sides == (
+        "baseline-ours", "ours", "baseline-ours-users", "ours-users",
+        "baseline-ours-secured", "ours-secured", "nats-secured",
+    )  # fmt: skip
     assert set(group.sides) <= set(SIDES | baseline_sides(ROOT))
