@@ -47,7 +47,7 @@ async def test_a_late_subscriber_continues_where_its_name_is(tmp_path: Path) -> 
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("journal_is", ["whole", "rewritten", "ahead", "incomplete"])
+@pytest.mark.parametrize("journal_is", ["whole", "rewritten", "expiring", "ahead", "incomplete"])
 async def test_a_new_leader_has_the_parked_names(tmp_path: Path, monkeypatch, journal_is) -> None:
     async with opened(tmp_path, nodes=3) as chat, chat.consumer("a", "z") as consumer:
         await leave_unread(chat, consumer)
@@ -60,6 +60,10 @@ async def test_a_new_leader_has_the_parked_names(tmp_path: Path, monkeypatch, jo
             monkeypatch.setattr(journal, "_OLD_WEIGHT", 0)
             await keys.write_parked_again()
             assert table.parked.journal.first == before.end
+        elif journal_is == "expiring":
+            file_end = (await chat.group.leader()).engine.end_pos
+            await delivery.store_again(file_end)
+            assert table.parked.journal.pos >= file_end
         elif journal_is != "whole":
             table.unpark("b")
             records = keys._journal.records(queue, table.parked, table.take_changes(), 0)

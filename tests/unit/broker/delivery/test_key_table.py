@@ -68,6 +68,15 @@ def test_rows_are_the_unfinished_messages_and_notes_repeat_them(seed: int) -> No
     assert (table.floor, table.rows, table.of_attempt("x")) == (len(keys), {}, ())
 
 
+def test_a_renewal_shows_that_the_consumer_holds_all_leases_of_its_pop() -> None:
+    table, pops_ms = KeyTable(0), {"a": 1, "b": 1, "c": 2}
+    table.scan([(offset, key, 0) for offset, key in enumerate(pops_ms)], 3, 3)
+    for offset, (key, pop_ms) in enumerate(pops_ms.items()):
+        table.lease(key, [offset], 3, pop_ms=pop_ms, visible_ms=9, attempt="x", state=State.SENT)
+    table.change_lease(table.rows["a"].lease.in_state(State.HELD))
+    assert [table.rows[key].lease.state for key in "abc"] == [State.HELD, State.HELD, State.SENT]
+
+
 def test_long_keys_are_short_and_stay_different() -> None:
     one, other = (bounded("k" * 30_000 + end) for end in "12")
     assert one != other
