@@ -6,7 +6,7 @@
 #   make chaos              real processes behind toxiproxy: two runs with all faults
 #   make chaos SEED=0x5f1c  one run
 #   make chaos-long         500 faults, then 200 ends of the leader
-#   make bench ROWS="lean-128 consume-*"
+#   make bench ROWS="lean-128 fleet-few-*"
 
 .PHONY: check test smoke all thorough format interop drill processes compiled pure small-cases model sim sim-long chaos chaos-long mutants mutation bench clean
 
