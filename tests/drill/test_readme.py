@@ -4,7 +4,6 @@ Each page is typed from its first block to its last; `console` blocks are left o
 """
 
 import re
-from itertools import product
 
 import pytest
 
@@ -13,14 +12,11 @@ from tests.drill.fast_try import ROOT
 from tests.drill.reader import Reader
 from tests.support import wait_until
 from tests.support.toxiproxy import toxiproxy
-from tests.unit.docs.blocks import blocks_of
+from tests.unit.docs.blocks import blocks_of, outputs_of
 
 pytestmark = pytest.mark.slow
 
 GROUP_ROW = re.compile(r"^RaftCluster +RaftNode00 +(\d) ", re.MULTILINE)
-# A block that a reader runs, and the `text` block that follows it before any other block.
-LINES = r"(?:(?!```).*\n)*"
-WITH_OUTPUT = re.compile(rf"(?m)^```(?:sh|python)\n({LINES})```\n{LINES}```text\n({LINES})```$")
 WORD = re.compile(r"[A-Za-z_]{3,}")
 
 
@@ -29,9 +25,7 @@ def read(reader: Reader, page: str) -> dict[str, str]:
     shown: dict[str, str] = {}
     for block in blocks_of(ROOT / page):
         if block.language == "python":
-            if lines := {"worker.py": 100, "bulk.py": 100, "accounts.py": 9}.get(block.file_name):
-                shown[block.file_name] = reader.run(block, page, stop_after_lines=lines)
-            elif not block.file_name.startswith("test_"):  # test_own_programs.py runs these
+            if not block.file_name.startswith("test_"):  # pytest runs these
                 shown[block.file_name] = reader.run(block, page)
             continue
         shown[block.text] = reader.type(block, page)
@@ -50,12 +44,12 @@ def check_outputs(reader: Reader, page: str, shown: dict[str, str]) -> int:
 
     Numbers, the order of lines and the borders of tables differ between runs and terminals.
     """
-    outputs = dict(WITH_OUTPUT.findall((ROOT / page).read_text("utf-8")))
+    outputs = outputs_of(ROOT / page)
     for block in blocks_of(ROOT / page):
-        if block.text in outputs:
+        if block.line in outputs:
             printed = shown[block.file_name if block.language == "python" else block.text]
             printed = printed.replace(reader.env["STORE_ROOT"], "/tmp/rmqstore")
-            missing = set(WORD.findall(outputs[block.text])) - set(WORD.findall(printed))
+            missing = set(WORD.findall(outputs[block.line])) - set(WORD.findall(printed))
             assert not missing, f"{page}:{block.line}: {printed}"
     return len(outputs)
 
@@ -95,29 +89,6 @@ def test_installation_and_quick_start(reader: Reader) -> None:
     assert [line.startswith("SendResult") for line in printed] == [True] * 3 + [False] * 3
     assert sorted(printed[3:]) == ["order 1", "order 2", "order 3"]
     assert "| Failed: 0 |" in output_of(shown, "ledgermq kill-leader")
-
-
-def test_python_client(reader: Reader) -> None:
-    reader.install()
-    shown = read(reader, "docs/python.md")
-    assert shown["send.py"].startswith("SendResult [sendStatus=SEND_OK")
-    assert "99 more" in shown["send.py"]
-    received = shown["worker.py"].splitlines()
-    assert sorted(int(line.rsplit(" ", 1)[1]) for line in received) == list(range(1, 101))
-    for program, customer in product(("ordered.py", "accounts.py"), ("Ann", "Bob", "Cleo")):
-        steps = shown[program].splitlines()
-        own = [step.removeprefix(f"{customer} ") for step in steps if step.startswith(customer)]
-        assert own == ["open", "pay in", "pay out"]
-    decided = {"parcel 1 after 0 failures", "too early after 1 failures", "1 dead-lettered"}
-    assert set(shown["decide.py"].splitlines()) == decided
-    assert shown["redeliver.py"] == "Parcels b'nonsense' 1 Reject: no order\n1 replayed\n"
-    assert sum(map(int, re.findall(r"^(\d+) messages", shown["poll.py"], re.MULTILINE))) == 100
-    assert len(shown["simple.py"].splitlines()) == 100
-    assert shown["urgent.py"].splitlines() == ["9 b'password reset'", "None b'newsletter'"]
-    assert shown["look.py"].splitlines() == ["lag: 0", "lag after the reset: 100"]
-    assert shown["ask.py"] == "ANYBODY THERE?\n"
-    assert "no blanks in names" in shown["errors.py"]
-    assert "next: " in shown["errors.py"]
 
 
 @pytest.mark.timeout(600)

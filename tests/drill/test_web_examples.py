@@ -8,7 +8,7 @@ import pytest
 from ledgermq import testing
 from tests.drill import web_apps
 from tests.drill.fast_try import ROOT
-from tests.unit.docs.blocks import blocks_of
+from tests.unit.docs.blocks import blocks_of, outputs_of
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +30,6 @@ def test_fastapi(cluster: testing.SyncCluster, capfd: pytest.CaptureFixture[str]
 
 @pytest.mark.usefixtures("cluster")
 def test_fastapi_of_the_guide(capfd: pytest.CaptureFixture[str]) -> None:
-    blocks = blocks_of(ROOT / "docs" / "python.md")
-    [block] = [block for block in blocks if block.text.startswith("# web.py")]
-    web_apps.check_fastapi_of_the_guide(block, capfd)
+    page = ROOT / "docs" / "python.md"
+    [block] = [block for block in blocks_of(page) if block.text.startswith("# web.py")]
+    web_apps.check_fastapi_of_the_guide(block, capfd, outputs_of(page)[block.line].strip())

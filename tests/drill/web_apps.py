@@ -77,13 +77,16 @@ def check_fastapi(
     assert "Application shutdown complete" in capfd.readouterr().err
 
 
-def check_fastapi_of_the_guide(block: Block, capfd: pytest.CaptureFixture[str]) -> None:
+def check_fastapi_of_the_guide(
+    block: Block, capfd: pytest.CaptureFixture[str], output: str = "b'order 1'"
+) -> None:
+    """Post an order, and wait for `output`; the default is that of the guides up to 0.7.0."""
     Path(block.file_name).write_text(block.text)
     [port] = free_ports(1)
     with python("-u", "-m", "uvicorn", "web:app", "--host", "127.0.0.1", "--port", port):
         wait_until(lambda: http(port, "/")[0] == 404, 60, "the web server")
         assert http(port, "/orders/1", {}) == (202, None)
-        wait_until(lambda: "b'order 1'" in capfd.readouterr().out, 60, "the consumer's output")
+        wait_until(lambda: output in capfd.readouterr().out, 60, "the consumer's output")
     assert "Application shutdown complete" in capfd.readouterr().err
 
 

@@ -1,10 +1,12 @@
 """The blocks of a page that a reader types or runs."""
 
 import re
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 _BLOCK = re.compile(r"^```(sh|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_ANY_BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _FILE_NAME = re.compile(r"# (\w+\.py)\n")
 
 
@@ -27,3 +29,13 @@ def blocks_of(page: Path) -> list[Block]:
     """The shell and Python blocks in their order; other ones are left out."""
     text = page.read_text("utf-8")
     return [Block(m[1], m[2], text.count("\n", 0, m.start()) + 2) for m in _BLOCK.finditer(text)]
+
+
+def outputs_of(page: Path) -> dict[int, str]:
+    """The `text` block that directly follows a shell or Python block, by that block's line."""
+    text = page.read_text("utf-8")
+    return {
+        text.count("\n", 0, block.start()) + 2: following[2]
+        for block, following in pairwise(_ANY_BLOCK.finditer(text))
+        if block[1] in {"sh", "python"} and following[1] == "text"
+    }

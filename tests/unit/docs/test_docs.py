@@ -10,7 +10,7 @@ from ledgermq.broker.config.inert_keys import INERT
 from ledgermq.broker.config.load import KEYS
 from ledgermq.remoting.bodies import route
 
-from .blocks import Block, blocks_of
+from .blocks import Block, blocks_of, outputs_of
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
@@ -140,3 +140,19 @@ def test_both_languages_have_the_same_outline_and_commands(page: Path, english: 
     ours = [without_comments(b) for b in blocks_of(english)]
     assert [without_comments(b) for b in blocks_of(page)] == ours
     assert outline(page) == outline(english)
+
+
+# tests/drill/test_guides.py runs the English pages.
+SHOP_GUIDES = ["python", "concepts", "keys", "leases", "chaos"]
+
+
+@pytest.mark.parametrize("name", SHOP_GUIDES)
+def test_both_languages_have_the_same_outputs(name: str) -> None:
+    english, chinese = (outputs_of(ROOT / "docs" / f"{name}{end}") for end in (".md", ".zh.md"))
+    assert list(chinese.values()) == list(english.values())
+
+
+@pytest.mark.parametrize("name", SHOP_GUIDES)
+def test_programs_fit_the_page_without_scrolling(name: str) -> None:
+    blocks = blocks_of(ROOT / "docs" / f"{name}.md")
+    assert not [line for block in blocks for line in block.text.splitlines() if len(line) >= 80]
