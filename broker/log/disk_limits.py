@@ -17,10 +17,16 @@ _FORCED, _FULL, _COPIES = 5 / 6, 2 / 3, 1 / 12
 
 
 class DiskUse(NamedTuple):
-    """Bytes of a file system, as `df` counts them: space that is reserved for root is omitted."""
+    """Bytes of a file system, as `df` counts them: `free` omits what is `reserved` for root."""
 
     used: int
     free: int
+    reserved: int = 0
+
+    @property
+    def unused(self) -> int:
+        """The bytes that no file takes. A removal raises them even while `free` stays at 0."""
+        return self.free + self.reserved
 
     @property
     def size(self) -> int:

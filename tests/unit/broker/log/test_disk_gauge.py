@@ -1,6 +1,7 @@
 """The limits of a disk, its gauge, and the pace of forced removals."""
 
 import shutil
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -139,3 +140,16 @@ def test_waiting_messages_reserve_room_and_cause_no_removal(
     gauge.reserve_for(waiting)
     assert (not gauge.refusal(), not gauge.refusal(Append.COPY)) == (takes_sends, takes_copies)
     assert (gauge.excess, gauge.is_full) == (excess, False)
+
+
+def test_removal_that_only_refills_the_reserve_of_root_is_not_futile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Root has filled the whole disk, so the first removals leave nothing free for other users.
+    usage = shutil._ntuple_diskusage(1000 << 20, 1000 << 20, 0)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
+    gauge = gauge_of(lambda: read_disks(tmp_path))
+    with gauge.freeing(10 << 20):
+        usage = usage._replace(used=990 << 20)
+    gauge.measure()
+    assert gauge.unfreed.still_needed(gauge.excess) == gauge.excess > 0
