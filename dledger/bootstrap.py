@@ -19,12 +19,23 @@ log = logging.getLogger(__name__)
 
 
 class LogComparison:
-    """Compares this node's log with that of each node it reaches, until the group has a leader."""
+    """Compares this node's log with that of each node it reaches, until the group has a leader.
+
+    Attributes:
+        is_refused: another node forbids the bootstrap.
+    """
 
     def __init__(
-        self, core: RaftCore, step: Callable[[Event], None], stop: Callable[[Exception], None]
+        self,
+        core: RaftCore,
+        step: Callable[[Event], None],
+        stop: Callable[[Exception], None],
+        skipped_to: int = 0,
     ) -> None:
+        """`skipped_to` is this log's first entry, if the files before it are missing."""
         self._core, self._step, self._stop = core, step, stop
+        self._skipped_to = skipped_to
+        self.is_refused = False
         # Why each node forbids the bootstrap, with its log's end for their order.
         self._objections: dict[NodeId, tuple[int, int, str]] = {}
         self._compared = {core.self_id}
@@ -41,7 +52,10 @@ class LogComparison:
             reason = f"{node} runs an older ledgermq, which does not report its log. Upgrade it"
             self._objections[peer] = (own.term, own.index, reason)
         else:
-            if (end.term, end.index) <= (own.term, own.index):
+            # Of two logs with the same end, the one that still has its oldest files is longer.
+            is_same_end = (end.term, end.index) == (own.term, own.index)
+            has_older = is_same_end and end.begin < self._skipped_to
+            if (end.term, end.index) <= (own.term, own.index) and not has_older:
                 return
             if end.has_bootstrap:
                 log.warning("%s has --bootstrap too, and a longer log: it may lead", node)
@@ -50,9 +64,12 @@ class LogComparison:
                 log.warning("%s has been bootstrapped already: this copy joins it", node)
                 self._gives_way = True
             else:
+                what = f"a longer log ({end}) than this node ({own})"
+                if has_older:
+                    what = "old log files that this node lacks"
                 reason = (
-                    f"{node} has a longer log ({end}) than this node ({own}). Start this node"
-                    f" without --bootstrap. If no leader is elected, restart {peer} with it"
+                    f"{node} has {what}. Start this node without --bootstrap. If no leader is"
+                    f" elected, restart {peer} with it"
                 )
                 self._objections[peer] = (end.term, end.index, reason)
         if self._is_decided:
@@ -69,6 +86,7 @@ class LogComparison:
         """
         self._is_decided = True
         if self._objections:
+            self.is_refused = True
             *_, reason = max(self._objections.values())
             raise CallerError(
                 f"--bootstrap is refused: {reason}. To lose the messages that only the other node"

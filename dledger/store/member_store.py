@@ -116,9 +116,7 @@ class MemberStore:
             lost_id = not self._identity.found or self._identity.damage is not None
             self._open_files(opened, segment_bytes, data_folder, bootstrap=bootstrap)
             if bootstrap:
-                if not sets_aside:
-                    self._refuse_to_strand()
-                self._drop_later_snapshots()
+                self._prepare_bootstrap(sets_aside=sets_aside)
             self._look_for_copy()
             self.standing, self.standing_reason = self._find_standing(
                 alone=alone, bootstrap=bootstrap
@@ -194,6 +192,15 @@ class MemberStore:
             DiskFullError: no room.
         """
         self._identity.save(lists)
+
+    def _prepare_bootstrap(self, *, sets_aside: bool) -> None:
+        try:
+            if not sets_aside:
+                self._refuse_to_strand()
+            self._drop_later_snapshots()
+        except CallerError:
+            self.ledger.undo_skip()
+            raise
 
     def _refuse_to_strand(self) -> None:
         ledger, stranded = self.ledger, self.ledger.stranded

@@ -160,6 +160,52 @@ async def test_group_continues_without_its_oldest_files(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
+async def test_node_that_has_the_oldest_files_must_bootstrap(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=1 << 16) as group:
+        await group.create_topic("T")
+        for count in range(12):
+            await group.send("T", bytes([count]) * 20_000)
+        await group.same_metadata()
+        leader, apps = await group.leader(), dict(group.apps)
+        *others, last = sorted(apps, key=lambda name: apps[name] is leader)
+        for name in (*others, last):
+            await group.stop(name)
+        assert len({apps[name].log.ledger.end_index for name in others}) == 1
+        short, intact = others
+        shutil.rmtree(group.folder / last)
+        min(apps[short].config.dledger_data_dir.glob("0*")).unlink()
+        await group.start(intact)
+        with pytest.raises(CallerError, match=f"{intact} at .* has old log files that this node"):
+            await group.start(short, bootstrap=True)
+        await group.stop(intact)
+        refilled = await group.start(short)
+        await group.start(intact, bootstrap=True)
+        assert await group.send("T") == 12
+        await until(lambda: refilled.reader.max_offset("T", 0) == 13)
+        assert refilled.log.begin.pos == refilled.reader.min_offset("T", 0) == 0
+
+
+@pytest.mark.thorough
+async def test_refused_bootstrap_keeps_the_files_that_are_put_back(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=1, mapped_file_size_commit_log=1 << 16) as group:
+        await group.create_topic("T")
+        for count in range(12):
+            await group.send("T", bytes([count]) * 20_000)
+        folder = group.apps["n0"].config.dledger_data_dir
+        await group.stop("n0")
+        removed = {path: path.read_bytes() for path in sorted(folder.glob("0*"))[:3:2]}
+        for path in removed:
+            path.unlink()
+        with pytest.raises(CallerError, match="Put that file back"):
+            await group.start("n0", bootstrap=True)
+        for path, data in removed.items():
+            path.write_bytes(data)
+        await group.start("n0", bootstrap=True)
+        assert await group.send("T") == 12
+        assert len(await pull_all(group, "T")) == 13
+
+
+@pytest.mark.thorough
 async def test_every_node_keeps_the_files_behind_a_gap(tmp_path: Path) -> None:
     async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=1 << 16) as group:
         files = await remove_log_files(group, 1)
