@@ -15,8 +15,8 @@ from tests.unit.docs.blocks import blocks_of
 GUIDE = ROOT / "docs" / "raft.md"
 
 
-def program_of(name: str) -> str:
-    return next(b.text for b in blocks_of(GUIDE) if b.language == "python" and b.file_name == name)
+def program_of(name: str, guide: Path) -> str:
+    return next(b.text for b in blocks_of(guide) if b.language == "python" and b.file_name == name)
 
 
 class Terminals:
@@ -57,9 +57,10 @@ class Terminals:
 
 
 @contextmanager
-def running(python: Path, folder: Path, name: str) -> Iterator[Terminals]:
+def running(python: Path, folder: Path, name: str, guide: Path) -> Iterator[Terminals]:
     ports = iter(free_ports(3))
-    (folder / name).write_text(re.sub(r":700\d", lambda _: f":{next(ports)}", program_of(name)))
+    program = re.sub(r":700\d", lambda _: f":{next(ports)}", program_of(name, guide))
+    (folder / name).write_text(program)
     with ExitStack() as stack:
         terminals = Terminals([str(python), "-u", name], folder, stack)
         for node in "abc":
@@ -67,10 +68,10 @@ def running(python: Path, folder: Path, name: str) -> Iterator[Terminals]:
         yield terminals
 
 
-def check_dictionary(python: Path, folder: Path) -> None:
+def check_dictionary(python: Path, folder: Path, guide: Path = GUIDE) -> None:
     """The session of the guide prints what it shows; then each node is killed in turn."""
-    lines = iter(re.findall(r"(?s)```text\n(.*?)```", GUIDE.read_text())[0].splitlines())
-    with running(python, folder, "replicated_dict.py") as terminals:
+    lines = iter(re.findall(r"(?s)```text\n(.*?)```", guide.read_text())[0].splitlines())
+    with running(python, folder, "replicated_dict.py", guide) as terminals:
         for line in lines:
             if line.startswith("kill -9 "):
                 terminals.kill(line[-1])
@@ -90,9 +91,9 @@ def check_dictionary(python: Path, folder: Path) -> None:
             assert process.wait(30) == 0
 
 
-def check_one_active(python: Path, folder: Path) -> None:
+def check_one_active(python: Path, folder: Path, guide: Path = GUIDE) -> None:
     """After a kill of the active process, another one has a higher token."""
-    with running(python, folder, "one_active.py") as terminals:
+    with running(python, folder, "one_active.py", guide) as terminals:
         active, first = terminals.next_line(*"abc")
         # A new group has admitted all its members by the time of the next line.
         assert terminals.next_line(*"abc") == (active, first)

@@ -16,7 +16,7 @@ import pytest
 
 from ledgermq import sync, testing
 from tests.chaos.test_payments import ON_LOOPBACK
-from tests.drill import web_apps
+from tests.drill import raft_guide, shop_guides, web_apps
 from tests.drill.celery_workers import Workers
 from tests.drill.fast_try import ROOT
 from tests.drill.reader import run_program
@@ -27,11 +27,12 @@ from tests.support import free_ports, wait_until
 from tests.support.group_address import accepts
 from tests.support.pyright import pyright_errors
 from tests.support.releases import RELEASES, ReleaseMissingError, extract
-from tests.unit.docs.blocks import Block, blocks_of
+from tests.unit.docs.blocks import Block, blocks_of, outputs_of
 
 pytestmark = pytest.mark.slow
 
-# A guide's program -> a pattern for its output in all releases. A new program adds a line.
+# A guide's program -> a pattern for its output in all releases. A new program adds a line, unless
+# it is on a page about the shop, which shows its output.
 PRINTS = {
     "accounts.py": r"(?s)Ann open.*Ann pay in.*Ann pay out",
     "as_json.py": r"^3$",
@@ -68,6 +69,11 @@ SCRIPTS = {
     "payments.py idempotent --count 20": r"^paid 200, balance 200$",
 }
 OTHER_EXAMPLES = {"orders.py", "fastapi_app.py", "django_app", "chat_stream.py", "other_clients"}
+# These run as three processes, without a cluster.
+RAFT_PROGRAMS = {
+    "replicated_dict.py": raft_guide.check_dictionary,
+    "one_active.py": raft_guide.check_one_active,
+}
 
 Start = Callable[..., testing.SyncCluster]
 _seen: set[tuple[str, ...]] = set()
@@ -110,13 +116,12 @@ def texts_of(examples: Path, *patterns: str) -> list[str]:
     return [path.read_text() for pattern in patterns for path in sorted(examples.glob(pattern))]
 
 
-def programs_of(release: Path) -> Iterator[tuple[str, list[Block]]]:
+def programs_of(release: Path) -> Iterator[tuple[Path, list[Block]]]:
     """Yield each English page with its programs. A fragment of a test is none."""
     for page in sorted(release.rglob("*.md")):
         if not page.name.endswith(".zh.md"):
             blocks = (block for block in blocks_of(page) if block.language == "python")
-            name = f"{release.name}/{page.relative_to(release)}"
-            yield name, [b for b in blocks if not re.search(r"^@fault|testcontainers", b.text)]
+            yield page, [b for b in blocks if not re.search(r"^@fault|testcontainers", b.text)]
 
 
 def is_for_grpc(block: Block) -> bool:
@@ -129,14 +134,24 @@ def check(pattern: str, where: str, *arguments: object, stop_after_lines: int = 
     assert re.search(pattern, printed, re.MULTILINE), f"{where}: {printed[-2000:]}"
 
 
-def run_block(block: Block, page: str, capfd: pytest.CaptureFixture[str]) -> None:
+def shop_pages(release: Path) -> list[str]:
+    """Return the pages about the shop, which exist since 0.8.0."""
+    concepts = release / "docs" / "concepts.md"
+    is_about_shop = concepts.exists() and "# queues.py" in concepts.read_text("utf-8")
+    return [f"docs/{name}" for name in shop_guides.PAGES if is_about_shop]
+
+
+def run_block(block: Block, path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     """Run a program as its page describes."""
-    name, where = block.file_name, f"{page}:{block.line}"
+    name, where = block.file_name, f"{path}:{block.line}"
     Path(name).write_text(block.text.replace("localhost:9876", os.environ["NAMESRV_ADDR"]))
     if name.startswith("test_"):
         check(rf"^{block.text.count('def test_')} passed", where, "-m", "pytest", "-q", name)
     elif name == "web.py":
-        web_apps.check_fastapi_of_the_guide(block, capfd)
+        shown = outputs_of(path).get(block.line, "b'order 1'")  # Up to 0.7.0, pages show none.
+        web_apps.check_fastapi_of_the_guide(block, capfd, shown.strip())
+    elif name in RAFT_PROGRAMS:
+        RAFT_PROGRAMS[name](Path(sys.executable), Path.cwd(), path)
     elif name == "tasks.py":
         with closing(Workers(Path.cwd(), "", "tasks")) as workers:
             workers.start()
@@ -152,6 +167,8 @@ def run_block(block: Block, page: str, capfd: pytest.CaptureFixture[str]) -> Non
 def test_guides(release: Path, start: Start, capfd: pytest.CaptureFixture[str]) -> None:
     pages = {page: [b for b in found if not is_for_grpc(b)] for page, found in programs_of(release)}
     assert any(pages.values())
+    for page in (release / name for name in shop_pages(release)):
+        pages[page] = [b for b in pages[page] if b.file_name in shop_guides.RUN_ELSEWHERE]
     for page, blocks in pages.items():
         if is_new(*(block.text for block in blocks)):
             start()
@@ -159,10 +176,17 @@ def test_guides(release: Path, start: Start, capfd: pytest.CaptureFixture[str]) 
                 run_block(block, page, capfd)
 
 
+@pytest.mark.timeout(600)
+def test_guides_about_the_shop(release: Path, request: pytest.FixtureRequest) -> None:
+    for page in shop_pages(release):
+        if is_new(*(block.text for block in blocks_of(release / page))):
+            shop_guides.follow(request.getfixturevalue("reader"), page, release)
+
+
 def test_scripts(release: Path, start: Start) -> None:
     examples = release / "examples"
     lines = {line.split()[0]: line for line in SCRIPTS}
-    assert {path.name for path in examples.iterdir()} <= lines.keys() | OTHER_EXAMPLES
+    assert {path.name for path in examples.iterdir()} <= {*lines, *OTHER_EXAMPLES, *RAFT_PROGRAMS}
     if is_new(*texts_of(examples, *lines)):
         start()
         for name, line in lines.items():

@@ -78,9 +78,9 @@ def check_fastapi(
 
 
 def check_fastapi_of_the_guide(
-    block: Block, capfd: pytest.CaptureFixture[str], output: str = "b'order 1'"
+    block: Block, capfd: pytest.CaptureFixture[str], output: str
 ) -> None:
-    """Post an order, and wait for `output`; the default is that of the guides up to 0.7.0."""
+    """Post an order, and wait for `output`."""
     Path(block.file_name).write_text(block.text)
     [port] = free_ports(1)
     with python("-u", "-m", "uvicorn", "web:app", "--host", "127.0.0.1", "--port", port):
