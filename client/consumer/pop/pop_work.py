@@ -58,7 +58,7 @@ class PopWork(Work[Leased]):
             log.warning(
                 "the handler of message %s has blocked the event loop for %.1f s, so leases have"
                 " expired (lease=%g), and other workers may repeat their messages. Await the call,"
-                " use asyncio.to_thread or ledgermq.sync, or raise lease=",
+                " use asyncio.to_thread or ledgermq.sync, or increase lease=",
                 msg_id,
                 blocked_ms / 1000,
                 self._leases.lease_ms / 1000,
