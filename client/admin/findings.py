@@ -347,6 +347,7 @@ def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
     names["since_ms"] = str(cause.since_ms)
     if cause.stuck_keys:
         names["key"], repair = _shell_word(cause.stuck_keys[0]), _SKIP_KEY
+        problem = problem.replace("blocks its queue", "blocks its key")
     subject = "the consumers of the" if cause.kind == Kind.DIFFERENT_SUBSCRIPTIONS else "the"
     return GroupFinding(
         kind=str(cause.kind),

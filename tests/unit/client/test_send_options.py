@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import pickle
 from contextlib import contextmanager
 from unittest.mock import Mock
 
@@ -43,7 +44,8 @@ async def test_recall_also_reaches_the_group_of_a_failed_attempt(pair):
         broker.hooks[RECALL] = lambda _connection, _command: response(0)
     async with producer(pair) as p:
         sent = await p.send("T", "1", delay=60)
-        await p.recall(sent)
+        # The manual lets another process recall it from a stored result.
+        await p.recall(pickle.loads(pickle.dumps(sent)))
     assert [broker.count(RECALL) for broker in brokers] == [1, 1]
     handle = RecallHandle.parse(
         brokers[sent.queue.broker_name == "a"].requests(RECALL)[0].ext["recallHandle"]
