@@ -198,16 +198,20 @@ def test_new_proxies_serve_while_the_first_broker_group_is_silent(site: Site) ->
 
 
 def test_a_new_consumer_gets_new_settings(site: Site) -> None:
+    """A routine refresh may come between the change and the start, so three groups try it."""
     load = set_up(site, 1, lines=())
     send_some(load, 4)
     mqadmin(site, f"updateTopic {AT} -t Other")
-    load.client.run("consume,as=early,topic=Other,group=fifo")  # the proxy caches the settings
-    ordered = SubscriptionGroupConfig(group_name="fifo", consume_message_orderly=True).encode()
-    assert site.ask(
-        "G0", ROOT, request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=ordered)
-    )
-    load.consume({"fifo": "consume,pause=0.2"})
-    load.check()
+    load.history.ordered = {"fifo", "second", "third"}
+    for group in sorted(load.history.ordered):
+        # This consumer makes the proxy cache the settings.
+        load.client.run(f"consume,as=early-{group},topic=Other,group={group}")
+        ordered = SubscriptionGroupConfig(group_name=group, consume_message_orderly=True).encode()
+        assert site.ask(
+            "G0", ROOT, request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=ordered)
+        )
+        load.consume({group: "consume,pause=0.2"})
+        load.check()
 
 
 def test_the_first_proxy_does_not_postpone_a_retry(site: Site) -> None:
