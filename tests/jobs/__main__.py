@@ -97,12 +97,13 @@ class Suite:
     def _in_order(self, jobs: list[Job]) -> list[Job]:
         """Fresh stories come first, because they fail most often.
 
-        The jobs that share the cores follow, with the longest first so that no core idles.
+        The other core jobs that run alone follow. Then come the jobs that share the cores, with the
+        longest first so that no core idles.
         """
 
-        def place(job: Job) -> tuple[bool, bool, int]:
-            is_alone = job.load is Load.ALONE
-            return job.name != "stories/fresh", is_alone, -self._expected_s.get(job.name, 0)
+        def place(job: Job) -> tuple[bool, int, int]:
+            phase = 1 if job.load is not Load.ALONE else 0 if job.is_core else 2
+            return job.name != "stories/fresh", phase, -self._expected_s.get(job.name, 0)
 
         return sorted(jobs, key=place)
 
