@@ -72,7 +72,7 @@ def follow(reader: Reader, page: str, root: Path = ROOT) -> dict[str, str]:
 
     In the `root` of a release, only the programs must print the same: commands may be reworded.
     """
-    reader.type(Block("sh", ". .venv/bin/activate; cd ~/shop", 0), page)
+    reader.type(Block("sh", f". '{reader.root}/.venv/bin/activate'; cd ~/shop", 0), page)
     blocks, outputs = blocks_of(root / page), outputs_of(root / page)
     commands = "".join(block.text for block in blocks if block.language == "sh")
     programs = {block.file_name: block for block in blocks if block.language == "python"}

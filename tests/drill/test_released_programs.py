@@ -27,6 +27,7 @@ from tests.support import free_ports, wait_until
 from tests.support.group_address import accepts
 from tests.support.pyright import pyright_errors
 from tests.support.releases import RELEASES, ReleaseMissingError, extract
+from tests.support.toxiproxy import path_with_toxiproxy
 from tests.unit.docs.blocks import Block, blocks_of, outputs_of
 
 pytestmark = pytest.mark.slow
@@ -146,7 +147,10 @@ def run_block(block: Block, path: Path, capfd: pytest.CaptureFixture[str]) -> No
     name, where = block.file_name, f"{path}:{block.line}"
     Path(name).write_text(block.text.replace("localhost:9876", os.environ["NAMESRV_ADDR"]))
     if name.startswith("test_"):
-        check(rf"^{block.text.count('def test_')} passed", where, "-m", "pytest", "-q", name)
+        with pytest.MonkeyPatch.context() as env:
+            if "ledgermq_chaos_cluster" in block.text:
+                env.setenv("PATH", path_with_toxiproxy(Path.cwd()))
+            check(rf"^{block.text.count('def test_')} passed", where, "-m", "pytest", "-q", name)
     elif name == "web.py":
         shown = outputs_of(path).get(block.line, "b'order 1'")  # Up to 0.7.0, pages show none.
         web_apps.check_fastapi_of_the_guide(block, capfd, shown.strip())
@@ -260,6 +264,7 @@ def test_pyright_accepts_the_programs(release: Path, tmp_path: Path) -> None:
     programs = {
         f"{n}_{b.file_name}": b.text for n, b in enumerate(blocks) if "Celery" not in b.text
     }
+    programs |= {b.file_name: b.text for b in blocks if b.file_name == "scenario.py"}  # imported
     programs |= {path.name: path.read_text() for path in (release / "examples").glob("*.py")}
     for name, text in programs.items():
         (tmp_path / name).write_text(text)
