@@ -46,7 +46,8 @@ from ledgermq import ClientError, sync
 
 with sync.Producer("orders") as producer:
     troubles = []
-    while len(set(troubles)) < 2:
+    # The report needs some messages to tell a long gap from a usual one.
+    while len(set(troubles)) < 2 or len(troubles) < 20:
         with suppress(ClientError):
             producer.send("Orders", f"order {len(troubles)}")
             troubles.append(producer.stats.retries + producer.stats.failed)
