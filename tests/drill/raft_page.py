@@ -65,15 +65,18 @@ def raft_page(folder: Path, *, is_proxied: bool = True) -> Iterator[RaftPage]:
     """Start a cluster, its dashboard and a browser, whose console stays clean."""
     settings, problems = on_free_ports(folder / "cluster"), list[str]()
     settings = replace(settings, toxiproxy=toxiproxy() if is_proxied else None)
+    cluster = Cluster(settings)
     try:
+        cluster.start()
         with (
-            Cluster(settings) as cluster,
             running_dashboard(cluster, folder, PATH=path_with_toxiproxy(folder)) as url,
             browser_page(problems) as page,
         ):
             page.goto(f"{url}/raft")
             yield RaftPage(page, cluster)
     finally:
+        cluster.close()
+        # Only the stored settings know a toxiproxy that the dashboard has added.
         with closing(Cluster(settings.stored())) as with_proxies:
             with_proxies.stop()
     assert problems == []
