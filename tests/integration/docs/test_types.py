@@ -27,7 +27,9 @@ def test_pyright_accepts_the_examples(tmp_path: Path) -> None:
             is_program = block.language == "python" and block.text.startswith("# ")
             # Celery has no annotations, and pyright guesses wrong ones.
             if is_program and "import Celery" not in block.text:
-                (tmp_path / f"{page.stem}_{block.file_name}").write_text(block.text)
+                # The other programs of its page import scenario.py.
+                prefix = "" if block.file_name == "scenario.py" else f"{page.stem}_"
+                (tmp_path / f"{prefix}{block.file_name}").write_text(block.text)
     released = ROOT / "tests/unit/client/released_program.py"
     for program in (released, *(ROOT / "examples").glob("*.py")):
         (tmp_path / program.name).write_text(program.read_text())

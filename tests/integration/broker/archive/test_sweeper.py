@@ -48,6 +48,7 @@ class Scene:
 
     async def fill(self) -> None:
         """Send to all topics, and push these messages out of the local log."""
+        await next_ms()  # `age` has also expired the rest of its millisecond.
         for _ in range(COUNT):
             for topic in ATTRIBUTES:
                 await self.group.send(topic, bytes(3000))

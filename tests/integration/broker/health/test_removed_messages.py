@@ -31,10 +31,15 @@ async def end_file(site: Site) -> None:
 
 
 async def remove_files(site: Site) -> None:
+    """Fill all disks, the leader's last; otherwise it would hand over to a follower with room."""
     app = await site.brokers.leader()
+    for follower in (each for each in site.brokers.apps.values() if each is not app):
+        set_disk(follower, 0.86)
+    await until(lambda: len(site.brokers.apps) == 1 or app.log.disk_percents()[1] >= 86)
     set_disk(app, 0.86)
     await until(lambda: app.reader.min_offset("Orders", 0) == app.reader.max_offset("Orders", 0))
-    set_disk(app, 0.1)
+    for each in site.brokers.apps.values():
+        set_disk(each, 0.1)
 
 
 async def metric(site: Site) -> dict[tuple[str, str], float]:
@@ -105,7 +110,9 @@ async def test_a_loss_outlasts_the_leader_and_later_ones_are_notes(site: Site, m
     assert await metric(site) == {("mail", "Orders"): 1}
 
     monkeypatch.setattr("ledgermq.broker.health.removed_messages.REPORTED_MS", 0)
-    await site.brokers.name_server()
+    table = site.brokers.name_servers[0].server.table
+    address = (await site.brokers.leader()).config.address
+    await until(lambda: table.route("Orders").broker_datas[0].leader == address)
     await finding(site.admin, "mail", "removed_while_idle")
     assert "\nThe group mail keeps losing" in (await mqadmin("doctor", "-n", site.where)).out
 
