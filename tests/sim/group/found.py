@@ -115,4 +115,5 @@ FOUND = [
     Found(0x50, "simulation: a push was larger than the disk's reserve, so a follower stayed full"),
     Found(0xE9, "simulation: the same, and the group needed that follower for its majority"),
     Found(0x21E, "simulation: a store with an unread damaged entry was cloned"),
+    Found(0x8B5, "simulation: a leader with a timeout of 2.5 s repeats a lost probe only after it"),
 ]

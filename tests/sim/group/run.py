@@ -36,7 +36,8 @@ _LOOK_US = 250 * MS
 SLOW_SYNC_US = 10 * S
 # Only one clock at a time is wrong by more than this; messages must not get its time.
 DAY_MS = 86_400_000
-LEADER_US = 3 * S
+# A leader must be ready within so many election timeouts; the longest one of the group counts.
+LEADER_TIMEOUTS = 3
 CONVERGE_US = 12 * S
 WORK_US = 3 * S
 # The longest delay, and the work of a new leader.
@@ -293,8 +294,10 @@ class Run:
         last_us = world.now_us + CONVERGE_US
         while world.now_us < last_us:
             running = self._running()
+            timeout_ms = max(1000, *(m.config.election_timeout_min_ms for m in self.group.all))
             world.run_until(
-                lambda before=running: leader() is not None or self._running() != before, LEADER_US
+                lambda before=running: leader() is not None or self._running() != before,
+                LEADER_TIMEOUTS * timeout_ms * MS,
             )
             if leader() is not None:
                 return
