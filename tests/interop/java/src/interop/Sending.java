@@ -59,10 +59,10 @@ final class Sending {
     }
 
     /**
-     * The other sends wait for the reply to the first one. If several threads of a client before 4.6
-     * need a new connection at the same time, the client closes the one just opened while a message
-     * is in flight (apache/rocketmq issue 1108). That message is stored twice, or its callback is
-     * never called.
+     * The other sends wait for the reply to the first one, and for a connection to each node of the
+     * route. If several threads of a client before 4.6 need a new connection at the same time, the
+     * client closes the one just opened while a message is in flight (apache/rocketmq issue 1108).
+     * That message is stored twice, or its callback is never called.
      */
     static void async(Step step) throws Exception {
         DefaultMQProducer producer = started(step);
@@ -92,6 +92,11 @@ final class Sending {
                 });
                 if (!connected.await(30, TimeUnit.SECONDS)) {
                     throw new TimeoutException("the first callback never came");
+                }
+                if (i == 0) {
+                    for (MessageQueue queue : producer.fetchPublishMessageQueues(step.text("topic"))) {
+                        producer.maxOffset(queue);
+                    }
                 }
             }
             if (!open.await(30, TimeUnit.SECONDS)) {
