@@ -86,7 +86,7 @@ def test_kill_leader_without_a_group_shows_alternatives(fast_try: FastTry) -> No
     fast_try("start", "single")
     said = fast_try("kill-leader", code=2).stderr
     assert "'single' has no leader" in said
-    assert f"kill -9 {fast_try.status()['broker-a'][1]} " in said
+    assert "kill broker-a\n" in said
     assert "restart broker-a" in said
 
 

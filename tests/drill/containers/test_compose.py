@@ -120,7 +120,8 @@ def test_any_order_of_starts_and_changes_from_any_broker(engine):
         ask = f"{COMPOSE} exec n0 mqadmin brokerStatus -b localhost:10917"
         assert "groupAddressProblem" not in wait_until(lambda ask=ask: engine.run(ask).stdout)
         wait_until(lambda: lists("127.0.0.1:10917"))
-    engine.type(f"{COMPOSE} exec n0 mqadmin doctor")
+    # A node that started before its peers may still be connecting to them.
+    wait_until(lambda: not engine.run(f"{COMPOSE} exec n0 mqadmin doctor").returncode, 60)
     change = "mqadmin updateBrokerConfig -b 127.0.0.1:10921 -k fileReservedTime -v 100"
     engine.type(f"{COMPOSE} exec n0 {change}")
     assert "own machine" in engine.run(f"{COMPOSE} exec proxy {change} 2>&1").stdout
