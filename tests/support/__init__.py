@@ -1,13 +1,21 @@
-"""Helpers for all tests: waiting for a condition, and free ports."""
+"""Helpers for all tests: waiting for a condition, free ports, and unpacking."""
 
 import asyncio
+import tarfile
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 from tests.support.ports import free_ports
 
-__all__ = ["free_ports", "until", "wait_until"]
+__all__ = ["free_ports", "unpack", "until", "wait_until"]
+
+
+def unpack(archive: tarfile.TarFile, folder: Path) -> None:
+    """Extract one of our own archives. Python has no filters before 3.11.4, as in Debian 12."""
+    archive.extraction_filter = getattr(tarfile, "data_filter", None)
+    archive.extractall(folder)
 
 
 async def until(

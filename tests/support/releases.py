@@ -10,6 +10,7 @@ import tomllib
 from pathlib import Path
 
 from tests.interop.jvm import cache_folder, locked
+from tests.support import unpack
 from tests.support.cluster import ROOT, Node, PythonLauncher
 
 # The commits of all releases, oldest first; CONTRIBUTING.md, "A release".
@@ -60,7 +61,7 @@ def extract(commit: str, folder: Path, *paths: str) -> None:
         ReleaseMissingError: see there.
     """
     with tarfile.open(fileobj=io.BytesIO(_run("git", "archive", commit, *paths))) as archive:
-        archive.extractall(folder, filter="data")
+        unpack(archive, folder)
 
 
 def _unpack(commit: str, folder: Path) -> None:
