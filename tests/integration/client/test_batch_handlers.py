@@ -12,6 +12,7 @@ from itertools import product
 import pytest
 
 from ledgermq import BatchHandler, Consumer, Hooks, Reader, Reject, Retry, SimpleConsumer, sync
+from ledgermq.client.sync.handler_threads import HandlerThreads
 from ledgermq.errors import BrokerRefused, ClientError, InvalidArgument
 from tests.support import until
 
@@ -127,6 +128,17 @@ async def test_an_outage_costs_few_calls_and_no_dead_letter(tmp_path, kind, orde
             await until(lambda: len(done) >= len(sent))
     assert sorted(done, key=lambda body: body[0] if ordered else body) == sorted(sent)
     assert sum(at_s < calls_s[0] + 1 for at_s in calls_s) < 40
+
+
+@pytest.mark.thorough
+async def test_threads_that_are_ready_before_their_run_back_off_too(tmp_path, monkeypatch) -> None:
+    def enter_slowly(threads) -> None:
+        enter(threads)
+        time.sleep(0.5)
+
+    enter = HandlerThreads.__enter__
+    monkeypatch.setattr(HandlerThreads, "__enter__", enter_slowly)
+    await test_an_outage_costs_few_calls_and_no_dead_letter(tmp_path, sync.Consumer, True)
 
 
 @pytest.mark.thorough
