@@ -22,7 +22,7 @@ from .results import Outcome, Result
 from .table import LOGS, table
 
 RESULTS = Path("build/history.tsv")
-# The results of the latest release, from which a fresh clone knows the durations.
+# The committed results, from which a fresh clone knows the durations.
 RELEASED = Path("tests/jobs/results.tsv")
 
 _words = click.argument("words", metavar="[JOB]...", nargs=-1)
