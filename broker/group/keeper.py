@@ -135,7 +135,7 @@ class Keeper(KeeperBase):
             (bool(self.deleted) and (self._is_awaited or waited_s >= _DELETED_S))
             or fresh >= _SNAPSHOT_ENTRIES
             or (fresh > 0 and waited_s >= _SNAPSHOT_S)
-            or self._due_begin() is not None
+            or self._due_begin(self._progress.index) is not None
         )
 
     # --- snapshots ----------------------------------------------------------------------------
@@ -164,7 +164,8 @@ class Keeper(KeeperBase):
 
     async def _save(self) -> None:
         """Save a snapshot, then remove the files that only older snapshots need."""
-        deleted, begin, epoch = set(self.deleted), self._due_begin(), self._epoch
+        deleted, epoch = set(self.deleted), self._epoch
+        begin = self._due_begin(self._progress.index)
         if begin is not None:
             # First, so that no reader is sent to log files that are about to be removed.
             await self._queues.trim(begin[0], self._is_right)
@@ -188,9 +189,9 @@ class Keeper(KeeperBase):
 
     # --- removing files -----------------------------------------------------------------------
 
-    def _due_begin(self) -> tuple[int, int] | None:
-        """(pos, index) of the log's next begin; None: it need not move."""
-        wanted = self._metadata.log_begin
+    def _due_begin(self, saved_index: int) -> tuple[int, int] | None:
+        """Return (pos, index) of the log's next begin, for a snapshot of this entry; else None."""
+        wanted = min(max(self._metadata.log_begin, self._log.early_begin), saved_index + 1)
         if wanted <= self._log.begin.index:
             return None
         found = [b for b in self._log.ledger.segment_begins() if b[1] <= wanted]
@@ -205,9 +206,12 @@ class Keeper(KeeperBase):
             self._on_dropped()
 
     async def _move_begin_on_full_disk(self) -> None:
-        """Remove old log files on a full disk, if the last snapshot covers them."""
-        begin, newest, epoch = self._due_begin(), self._log.snapshots.newest, self._epoch
-        if not self.active or begin is None or newest is None or newest.index < begin[1] - 1:
+        """Remove old log files on a full disk, as far as the last snapshot covers them."""
+        newest, epoch = self._log.snapshots.newest, self._epoch
+        if not self.active or newest is None:
+            return
+        begin = self._due_begin(min(newest.index, self._progress.index))
+        if begin is None:
             return
         await self._queues.trim(begin[0], self._is_right)
         if epoch != self._epoch:

@@ -68,6 +68,11 @@ def has_equal_logs(cluster):
     return len({json.loads(reply.body)["table"]["commitLogMaxOffset"] for reply in replies}) == 1
 
 
+def last_snapshot(node):
+    names = (path.name for path in node.folder.glob("store/dledger-*/snapshot/*"))
+    return max(map(int, filter(str.isdigit, names)), default=-1)
+
+
 def take_last_bytes(node):
     with pytest.raises(OSError, match="No space"):
         (node.folder / "store/other").write_bytes(bytes(40 << 20))
@@ -196,13 +201,17 @@ async def test_brokers_free_a_disk_whose_last_bytes_another_program_takes(
         await drain(cluster, "Tasks", {0})
 
 
-async def test_a_group_works_while_a_follower_lacks_the_room_to_learn_of_the_removal(tmp_path):
+@pytest.mark.parametrize("has_snapshot", [True, False])
+async def test_a_follower_lacks_the_room_for_the_record_of_a_removal(tmp_path, has_snapshot):
     with brokers(tmp_path, 3, [80] * 3, mappedFileSizeCommitLog=4 << 20) as cluster:
         await create(cluster, "Clicks", "Probe")
         await create(cluster, "Tasks", kept=True)
         sent = await fill(cluster, "Tasks", 50_000, 0.05)
         await fill(cluster, "Clicks", 50_000, 0.6)
         behind = next(node for node in cluster.nodes if node is not cluster.leader())
+        await until(lambda: has_equal_logs(cluster), 30, "equal logs")
+        if has_snapshot:
+            await until(lambda: last_snapshot(behind) > 300, 45, "a snapshot")
         cluster.kill9(behind)
         await fill(cluster, "Clicks", 50_000, 0.75)
         for node in cluster.nodes:
@@ -210,8 +219,9 @@ async def test_a_group_works_while_a_follower_lacks_the_room_to_learn_of_the_rem
         cluster.spawn(behind)
         await until(lambda: used(cluster, without=behind) < 0.86, 45, "the removal")
         await takes_sends(cluster)
-        (behind.folder / "store/other").unlink()
-        await until(lambda: used(cluster) < 0.86 and has_equal_logs(cluster), 45, "equal logs")
+        if not has_snapshot:  # see known-faults.md
+            (behind.folder / "store/other").unlink()
+        await until(lambda: has_equal_logs(cluster), 45, "equal logs")
         cluster.kill9(cluster.leader())
         await takes_sends(cluster)
         await drain(cluster, "Tasks", sent)

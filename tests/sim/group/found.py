@@ -103,7 +103,7 @@ BEFORE_LIMITS = [
     Found(0x15F, "a node that was filled from a snapshot did not index the keys before it"),
     Found(0x378, "simulation: a late repair made a healed link slow again"),
 ]
-# The runs of these seeds have no slow transactions, and their pushes may exceed a small disk.
+# The runs of these seeds have no slow transactions.
 BEFORE_SLOW_SENDERS = [
     *BEFORE_LIMITS,
     Found(0x188, "simulation: the operator chose a node by its log before a power loss"),
@@ -112,8 +112,8 @@ BEFORE_SLOW_SENDERS = [
 # Add a new seed here.
 FOUND = [
     *BEFORE_SLOW_SENDERS,
-    Found(0x50, "simulation: a push was larger than the disk's reserve, so a follower stayed full"),
-    Found(0xE9, "simulation: the same, and the group needed that follower for its majority"),
+    Found(0x50, "a follower had no room for the push with a removal, so it stayed full"),
+    Found(0xE9, "the same, and the group needed that follower for its majority"),
     Found(0x21E, "simulation: a store with an unread damaged entry was cloned"),
     Found(0x8B5, "simulation: a leader with a timeout of 2.5 s repeats a lost probe only after it"),
     Found(

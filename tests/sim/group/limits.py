@@ -13,7 +13,6 @@ from ledgermq.dledger.ids import RaftConfig
 from ledgermq.dledger.store import ledger
 from ledgermq.dledger.store.tail_cache import TailCache
 
-from .found import BEFORE_SLOW_SENDERS
 from .run_settings import RunSettings
 
 _PUSH_BYTES = 1 << 20
@@ -68,11 +67,6 @@ def drawn_limits(seed: int, settings: RunSettings) -> Iterator[tuple[object, str
     if settings.limits:
         pushes["max_batch_bytes"] = rng.choice((*_BYTES, _PUSH_BYTES))
         pushes["max_in_flight_bytes"] = rng.choice((2000, 20_000, 8 << 20))
-    if settings.clients and all(found.seed != seed for found in BEFORE_SLOW_SENDERS):
-        # A follower writes a whole push, before it applies the removals in it. So a push must fit
-        # into the reserve of the small disk, as it does into that of a real one.
-        most = pushes.get("max_batch_bytes", _PUSH_BYTES)
-        pushes["max_batch_bytes"] = min(most, settings.segment_bytes // 2)
     yield engine, "RaftConfig", lambda **fields: RaftConfig(**fields | pushes)
     if not settings.limits:
         return

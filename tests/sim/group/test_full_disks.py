@@ -58,11 +58,12 @@ def test_every_kept_message_is_delivered(kind: str, size: int, seed: int) -> Non
         assert world.run_until(traffic._has_room, 30 * S)
 
 
-def leave_behind(calm: Calm, last_files: int = 1) -> Member:
-    """Fill a follower's disk, and let the leader's log begin after that follower's end."""
+def leave_behind(calm: Calm, last_files: int = 1, full_from: int = 2) -> Member:
+    """Send six large messages; a follower has room for the first ones. Then remove old files."""
     full, leader = calm.followers[0], calm.leader.replica
     for step in range(6):
-        if step == 2:
+        if step == full_from:
+            calm.wait(1 * S)  # the keeper's next round
             full.machine.disk.room = 0
         calm.send([b"%d" % step * 40_000])
         calm.wait(100 * MS)
@@ -97,6 +98,32 @@ def test_a_full_follower_keeps_its_log_if_the_leaders_would_not_fit() -> None:
         calm.wait(5 * S)
         assert (full.whole, full.replica.log.begin.index) == (True, 0)
         assert len(full.replica.log.ledger.data.bases) > 1
+
+
+@pytest.mark.parametrize("is_needed", [False, True], ids=["third node", "majority"])
+def test_a_full_follower_removes_the_files_that_its_leader_has_removed(is_needed: bool) -> None:
+    with calm_group(snapshot_s=0.05) as calm:
+        full = leave_behind(calm, last_files=3, full_from=5)
+        leader, follower = calm.leader.replica, full.replica
+        assert follower.metadata.log_begin == 0 < leader.log.begin.index < follower.log.core.commit
+        if is_needed:
+            calm.followers[1].end()
+        assert calm.group.world.run_until(lambda: has_caught_up(calm, full), 5 * S)
+        assert follower.log.begin == leader.log.begin
+        assert calm.group.operations["logs dropped on a full disk"] == 0
+
+
+def test_a_full_follower_keeps_files_whose_removal_the_group_has_not_decided() -> None:
+    with calm_group(snapshot_s=0.05) as calm:
+        leader, full = calm.leader.replica, calm.followers[0]
+        for step in range(6):
+            full.machine.disk.room = 0 if step == 5 else None
+            calm.send([b"%d" % step * 40_000])
+            calm.wait(1 * S)
+        # The log of a leader also begins like this if a bootstrap has skipped its missing files.
+        calm.leader.call(leader.log.move_begin, leader.log.ledger.segment_begins()[-3][1])
+        calm.wait(5 * S)
+        assert full.replica.log.begin.index == 0 < leader.log.begin.index
 
 
 @pytest.mark.thorough
