@@ -44,6 +44,7 @@ class FakeLog:
         self.host = Host(disk=disk or OsDisk())
         self.snapshots = SnapshotStore(folder / "snapshot", self.host.disk)
         self.begin = Begin(0, 0, -1, 0)
+        self.early_begin = 0
         self.stopped = False
         self.data = bytearray()
         self.places: list[tuple[int, int]] = []
