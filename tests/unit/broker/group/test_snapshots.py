@@ -419,13 +419,19 @@ async def test_a_kill_between_the_snapshot_and_the_begin(
     assert not replica.failures
 
 
+@pytest.mark.parametrize("covers_all", [True, False])
 async def test_full_disk_removes_old_log_files_without_new_snapshot(
-    replica: Replica, monkeypatch: pytest.MonkeyPatch
+    replica: Replica, monkeypatch: pytest.MonkeyPatch, covers_all: bool
 ) -> None:
-    """They are what makes room; the last snapshot covers them."""
+    """They are what makes room. Those that the last snapshot does not cover stay."""
     log = replica.log
     await replica.snapshot()
-    index = move_begin(log, 2)
+    if covers_all:
+        index = move_begin(log, 2)
+    else:
+        index = log.segment_begins()[-1][1]
+        fill(log, 60)
+        assert move_begin(log, -1) > index
     await replica.follow()
 
     async def full() -> None:
