@@ -118,6 +118,8 @@ class Keeper(KeeperBase):
                 await self._queues.flush_some()
                 if self.active and self._is_due():
                     await self._save()
+                if self._log.early_begin > self._metadata.log_begin:
+                    await self._move_begin_on_full_disk()
             except DiskFullError:
                 await self._drop_on_full_disk()
                 await self._move_begin_on_full_disk()
@@ -135,7 +137,8 @@ class Keeper(KeeperBase):
             (bool(self.deleted) and (self._is_awaited or waited_s >= _DELETED_S))
             or fresh >= _SNAPSHOT_ENTRIES
             or (fresh > 0 and waited_s >= _SNAPSHOT_S)
-            or self._due_begin(self._progress.index) is not None
+            or (fresh > 0 and self._log.early_begin > self._saved_index + 1)
+            or self._due_begin(self._metadata.log_begin) is not None
         )
 
     # --- snapshots ----------------------------------------------------------------------------
@@ -165,7 +168,7 @@ class Keeper(KeeperBase):
     async def _save(self) -> None:
         """Save a snapshot, then remove the files that only older snapshots need."""
         deleted, epoch = set(self.deleted), self._epoch
-        begin = self._due_begin(self._progress.index)
+        begin = self._due_begin(self._metadata.log_begin)
         if begin is not None:
             # First, so that no reader is sent to log files that are about to be removed.
             await self._queues.trim(begin[0], self._is_right)
@@ -189,9 +192,8 @@ class Keeper(KeeperBase):
 
     # --- removing files -----------------------------------------------------------------------
 
-    def _due_begin(self, saved_index: int) -> tuple[int, int] | None:
-        """Return (pos, index) of the log's next begin, for a snapshot of this entry; else None."""
-        wanted = min(max(self._metadata.log_begin, self._log.early_begin), saved_index + 1)
+    def _due_begin(self, wanted: int) -> tuple[int, int] | None:
+        """Return (pos, index) of the file with the `wanted` entry; None if no file precedes it."""
         if wanted <= self._log.begin.index:
             return None
         found = [b for b in self._log.ledger.segment_begins() if b[1] <= wanted]
@@ -206,11 +208,15 @@ class Keeper(KeeperBase):
             self._on_dropped()
 
     async def _move_begin_on_full_disk(self) -> None:
-        """Remove old log files on a full disk, as far as the last snapshot covers them."""
+        """Remove old log files on a full disk, as far as the last snapshot covers them.
+
+        Only this method follows an early begin, so no snapshot has one that the log lacks.
+        """
         newest, epoch = self._log.snapshots.newest, self._epoch
         if not self.active or newest is None:
             return
-        begin = self._due_begin(min(newest.index, self._progress.index))
+        wanted = max(self._metadata.log_begin, self._log.early_begin)
+        begin = self._due_begin(min(wanted, newest.index + 1, self._progress.index + 1))
         if begin is None:
             return
         await self._queues.trim(begin[0], self._is_right)

@@ -1,9 +1,10 @@
 """The interface to messages that are older than the local log; `broker/archive/` implements it."""
 
 from collections.abc import Collection
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.remoting.codes import ResponseCode
@@ -63,3 +64,47 @@ class History(Protocol):
         Raises:
             ArchiveReadError: see `OldMessages`.
         """
+
+
+class UnknownHistory(History, OldMessages):
+    """The history of a node that cannot tell whether its removed messages are in an archive."""
+
+    def _refuse(self) -> NoReturn:
+        raise ArchiveReadError(
+            "this follower has removed old messages to make room, and has not caught up yet; read"
+            " them from the leader, or try again"
+        )
+
+    @override
+    def below(self, topic: str, queue_id: int, local: ConsumeQueue) -> OldMessages | None:
+        return self if local.min_offset else None
+
+    @override
+    def keeps(self, pos: int) -> bool:
+        return False
+
+    @override
+    async def read_record(self, physical_offset: int) -> bytes | None:
+        self._refuse()
+
+    @override
+    def known_first_offset(self) -> int:
+        return 0
+
+    @override
+    async def first_offset(self) -> int:
+        self._refuse()
+
+    @override
+    async def find(
+        self, offset: int, max_count: int, max_bytes: int, codes: Collection[int] | None
+    ) -> PullResult:
+        self._refuse()
+
+    @override
+    async def store_time_at(self, offset: int) -> int | None:
+        return None
+
+    @override
+    async def offset_by_time(self, store_ms: int) -> int:
+        self._refuse()

@@ -10,6 +10,8 @@ from random import Random
 import pytest
 
 from ledgermq.broker.log.disk_limits import DiskUse
+from ledgermq.broker.queues.pulls import PullStatus
+from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.ids import Standing
 from tests.sim.world import MS, Loss, S
 
@@ -20,6 +22,7 @@ from .member import Member
 from .run import Run
 from .subscriptions import BACKLOG
 from .test_member_changes import calm_group
+from .work import TOPICS
 
 SETTINGS = replace(QUIET, clients=True, clean_forcibly=True, fault_ms=600)
 
@@ -113,6 +116,39 @@ def test_a_full_follower_removes_the_files_that_its_leader_has_removed(is_needed
         assert calm.group.operations["logs dropped on a full disk"] == 0
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_follower_that_has_removed_files_early_lets_no_consumer_skip_them(restarts: bool) -> None:
+    """The entries that it lacks may have started an archive, which has these messages."""
+    with calm_group(snapshot_s=0.05) as calm:
+        full, world = leave_behind(calm, last_files=3, full_from=5), calm.group.world
+        full.replica.log.ledger.append_copied = no_room
+        assert world.run_until(lambda: full.replica.log.begin.index > 0, 5 * S)
+        if restarts:
+            for member in calm.group.all:
+                member.end()
+            full.start()
+            assert world.run_until(lambda: full.running and full.replica.dispatcher.serving, 5 * S)
+        assert "has not caught up" in str(pull_first(calm, full).exception())
+        full.end()
+        for member in calm.group.all:
+            if not member.alive:
+                member.start()
+        assert world.run_until(calm.run.converged, 10 * S)
+        assert pull_first(calm, full).result().status is PullStatus.OFFSET_TOO_SMALL
+
+
+def no_room(*_: object) -> None:
+    raise DiskFullError("another program has taken the room")
+
+
+def pull_first(calm: Calm, member: Member) -> asyncio.Task:
+    topic = next(name for name in TOPICS if name in member.replica.metadata.topics)
+    limits = {"max_count": 1, "max_bytes": 1, "codes": None}
+    pull = member.process.spawn(member.replica.reader.find_later(topic, 0, 0, **limits))
+    assert calm.group.world.run_until(pull.done, 1 * S)
+    return pull
+
+
 def test_a_full_follower_keeps_files_whose_removal_the_group_has_not_decided() -> None:
     with calm_group(snapshot_s=0.05) as calm:
         leader, full = calm.leader.replica, calm.followers[0]
@@ -124,6 +160,9 @@ def test_a_full_follower_keeps_files_whose_removal_the_group_has_not_decided() -
         calm.leader.call(leader.log.move_begin, leader.log.ledger.segment_begins()[-3][1])
         calm.wait(5 * S)
         assert full.replica.log.begin.index == 0 < leader.log.begin.index
+        other = calm.followers[1]
+        other.call(other.replica.log.move_begin, leader.log.begin.index)
+        assert not other.replica.log.may_have_removed_early
 
 
 @pytest.mark.thorough
