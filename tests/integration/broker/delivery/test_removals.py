@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
+from ledgermq.base import budget
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import delayed, recalls
 from ledgermq.broker.delivery.removals import Removals
@@ -187,12 +188,15 @@ async def test_commit_on_a_full_disk_is_rejected_like_a_send(tmp_path: Path) -> 
         assert await producer.end(broker.app, half, COMMIT) == 0
 
 
-async def test_other_tasks_run_while_many_kept_queues_are_searched(tmp_path: Path) -> None:
+async def test_other_tasks_run_while_many_kept_queues_are_searched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with StandaloneBroker(tmp_path) as broker:
         await create(broker, broker.app, "T", KEEP)
         known = broker.app.engine.metadata.topics
         known["T"] = structs.replace(known["T"], read_queue_nums=1000)
         await broker.app.delivery.popped.ready()
+        monkeypatch.setattr(budget, "_ITERATION_MS", 0)  # a fast machine needs few slices
         search = asyncio.create_task(broker.app.delivery._unread.store_again(0))
         for _ in range(3):
             await asyncio.sleep(0)
