@@ -71,7 +71,7 @@ class UnknownHistory(History, OldMessages):
 
     def _refuse(self) -> NoReturn:
         raise ArchiveReadError(
-            "this follower has removed old messages to make room, and has not caught up yet; read"
+            "this node lacks the old messages, and cannot tell yet whether they have expired; read"
             " them from the leader, or try again"
         )
 

@@ -11,6 +11,7 @@ import pytest
 
 from ledgermq.broker.log.disk_limits import DiskUse
 from ledgermq.broker.queues.pulls import PullStatus
+from ledgermq.dledger import peers
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.ids import Standing
 from tests.sim.world import MS, Loss, S
@@ -116,19 +117,25 @@ def test_a_full_follower_removes_the_files_that_its_leader_has_removed(is_needed
         assert calm.group.operations["logs dropped on a full disk"] == 0
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_follower_that_has_removed_files_early_lets_no_consumer_skip_them(restarts: bool) -> None:
+@pytest.mark.parametrize("restarts", ["", "alone", "with an old leader"])
+def test_a_follower_that_has_removed_files_early_lets_no_consumer_skip_them(
+    restarts: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The entries that it lacks may have started an archive, which has these messages."""
     with calm_group(snapshot_s=0.05) as calm:
         full, world = leave_behind(calm, last_files=3, full_from=5), calm.group.world
         full.replica.log.ledger.append_copied = no_room
         assert world.run_until(lambda: full.replica.log.begin.index > 0, 5 * S)
         if restarts:
-            for member in calm.group.all:
+            monkeypatch.setattr(peers, "with_removal", lambda hello, _: hello)
+            for member in calm.group.all if restarts == "alone" else [full]:
                 member.end()
             full.start()
             assert world.run_until(lambda: full.running and full.replica.dispatcher.serving, 5 * S)
-        assert "has not caught up" in str(pull_first(calm, full).exception())
+            full.replica.log.ledger.append_copied = no_room
+            calm.wait(2 * S)
+            assert (full.replica.log.core.leader is None) == (restarts == "alone")
+        assert "cannot tell yet" in str(pull_first(calm, full).exception())
         full.end()
         for member in calm.group.all:
             if not member.alive:
