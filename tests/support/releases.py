@@ -26,6 +26,7 @@ RELEASES = (
     "b348b5ab",
     "e1c334c2",
     "960d23bb",
+    "fda8bcf0",
 )
 RELEASE_0_3_0 = RELEASES[5]
 
