@@ -63,8 +63,8 @@ INTENDED = (
         r'(receive|SimpleConsumer").*"T\d": "[^"]*(Aa|BB)',
         "never settled a message whose tag had the hash of a subscribed one",
     ),
-    # A script that creates a consumer group again also deletes that group's retry topics.
-    # So this pattern matches "anew" in the calls for topics and in those for groups.
+    # The word "anew" marks a call that deletes a topic or a consumer group, and creates it again.
+    # Both calls change the lag, because a consumer group's retry topics are deleted with it.
     Intended(
         r"result of line \d+, (lag|output|report)",
         '"anew"',
