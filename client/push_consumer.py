@@ -1,5 +1,0 @@
-"""A released import path of `ledgermq.Consumer`."""
-
-from .consumer.push_consumer import Consumer
-
-__all__ = ["Consumer"]

@@ -1,5 +1,0 @@
-"""A released import path of `ledgermq.Pulled`."""
-
-from .consumer.pulls import Pulled
-
-__all__ = ["Pulled"]

@@ -1,5 +1,0 @@
-"""A released import path of `ledgermq.TransactionProducer`."""
-
-from .producer.transaction_producer import TransactionProducer
-
-__all__ = ["TransactionProducer"]
