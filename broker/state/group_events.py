@@ -1,6 +1,6 @@
 """The events in a consumer group's life, to which each table with its state responds. No I/O.
 
-`requests/coordinator.py` sends them. A table's `apply` names every event, and ends with
+`consumers/coordinator.py` sends them. A table's `apply` names every event, and ends with
 `assert_never`. So a new event or a new table needs an answer for each of the others.
 """
 

@@ -1,11 +1,20 @@
-"""Consumer offsets in one flat map, for comparing those of two brokers."""
+"""The key of a consumer offset, and offsets in one flat map."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from .parts.base import Offsets
 
 # (group, topic, queue id) -> next offset to read.
 FlatOffsets = dict[tuple[str, str, int], int]
+
+
+class GroupQueue(NamedTuple):
+    """A queue as one consumer group reads it."""
+
+    group: str
+    topic: str
+    queue_id: int
 
 
 def only(

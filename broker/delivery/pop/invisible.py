@@ -14,6 +14,7 @@ import msgspec
 from sortedcontainers import SortedKeyList
 
 from ledgermq.base.errors import PeerError
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.codes import ResponseCode
 
 from .keys.rows import RowChanges
@@ -24,14 +25,6 @@ from .ordered_leases import OrderedLease
 _MAX_INVISIBLE_MS: Final = 12 * 3_600_000
 # Greater than every log position: the messages of an ordered pop stay in their queue.
 _NO_POSITION: Final = 1 << 62
-
-
-class GroupQueue(NamedTuple):
-    """A queue as one consumer group reads it."""
-
-    group: str
-    topic: str
-    queue_id: int
 
 
 class Handle(NamedTuple):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Protocol
 
-from .invisible import GroupQueue
+from ledgermq.broker.state.offset_keys import GroupQueue
 
 
 class PopConsumers(Protocol):

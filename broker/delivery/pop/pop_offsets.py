@@ -7,8 +7,7 @@ follows only when the pop is committed to the log.
 from collections.abc import Collection, Mapping
 
 from ledgermq.broker.log.node import BrokerNode
-
-from .invisible import GroupQueue
+from ledgermq.broker.state.offset_keys import GroupQueue
 
 
 class PopOffsets:

@@ -13,6 +13,7 @@ from ledgermq.broker.filter.sql import Filter
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import count_failure
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, retry_limit
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import (
@@ -25,7 +26,7 @@ from ledgermq.remoting.message.priority import PRIORITY, level_of
 from ledgermq.remoting.message.properties import expiries_of
 from ledgermq.remoting.names import RETRY_PREFIX
 
-from .invisible import GroupQueue, Popped
+from .invisible import Popped
 from .lease_states import History
 
 _PRIORITY: Final = PRIORITY.encode()

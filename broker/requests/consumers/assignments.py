@@ -8,8 +8,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from ledgermq.base.errors import PeerError
+from ledgermq.broker.consumers.coordinator import Coordinator
+from ledgermq.broker.consumers.group_creation import find_or_create
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.requests.coordinator import Coordinator
 from ledgermq.broker.requests.serving import serves, serves_groups
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.hidden_rows import REQUEST_MODE_ID
@@ -25,8 +26,6 @@ from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
-
-from .group_creation import find_or_create
 
 _ANY_QUEUE: Final = -1
 # How a mode is stored: 0: pull; others: pop, and the number of shared queues + 1.

@@ -1,8 +1,8 @@
 """Requests with which the nodes of a group keep consumers running."""
 
 from ledgermq.base import budget
+from ledgermq.broker.consumers.coordinator import Coordinator
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.requests.coordinator import Coordinator
 from ledgermq.broker.requests.serving import serves, serves_groups
 from ledgermq.broker.state.clients import HeartbeatChange
 from ledgermq.remoting.bodies.known_consumers import HeldPulls, KnownConsumers

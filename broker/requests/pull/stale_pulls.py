@@ -4,7 +4,7 @@ import asyncio
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.requests.coordinator import Coordinator
+from ledgermq.broker.consumers.coordinator import Coordinator
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.connection import Connection

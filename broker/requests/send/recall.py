@@ -13,6 +13,7 @@ from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.sends.repeat_rules import client_properties
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import LANGUAGE, RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -22,8 +23,6 @@ from ledgermq.remoting.message.ids import pack_host
 from ledgermq.remoting.message.properties import PropertyName, decode_properties, join_properties
 from ledgermq.remoting.message.recall_handle import RecallHandle
 from ledgermq.remoting.names import PERM_WRITE, WHEEL_TOPIC
-
-from .repeat_rules import client_properties
 
 # Java clients repeat a send for this long. Source: sendMsgTimeout of DefaultMQProducer.
 _REPEAT_MS: Final = 3000

@@ -5,7 +5,7 @@ from itertools import count, islice
 
 import pytest
 
-from ledgermq.broker.requests.users.changes import UserChanges
+from ledgermq.broker.users.changes import UserChanges
 from tests.sim.world import S
 
 from .run import run_seed

@@ -7,9 +7,9 @@ from weakref import WeakKeyDictionary
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.broker.requests.users.changes import UserChanges
 from ledgermq.broker.state.parts.users import UserDelete, UserMerge, UserPut
 from ledgermq.broker.state.user_records import DELETED, PASSWORD, Writes, creation
+from ledgermq.broker.users.changes import UserChanges
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.acl.users import User

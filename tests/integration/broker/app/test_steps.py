@@ -11,12 +11,12 @@ import pytest
 
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
+from ledgermq.broker.consumers import long_polling
+from ledgermq.broker.consumers.health.members import ask_members
+from ledgermq.broker.consumers.health.watch import ConsumerWatch
+from ledgermq.broker.consumers.long_polling import HeldPull
 from ledgermq.broker.group.exports import Exports
-from ledgermq.broker.health.members import ask_members
-from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.requests.consumers.offsets import all_offsets
-from ledgermq.broker.requests.pull import long_polling
-from ledgermq.broker.requests.pull.long_polling import HeldPull
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting import frame

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from ledgermq import Consumer, Reject, Retry
-from ledgermq.broker.health.watch import ConsumerWatch
+from ledgermq.broker.consumers.health.watch import ConsumerWatch
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
 from tests.integration.broker.health.test_outcomes import has_state

@@ -109,7 +109,7 @@ async def test_a_loss_outlasts_the_leader_and_later_ones_are_notes(site: Site, m
     await site.brokers.crash((await site.brokers.leader()).config.dleger_self_id)
     assert await metric(site) == {("mail", "Orders"): 1}
 
-    monkeypatch.setattr("ledgermq.broker.health.removed_messages.REPORTED_MS", 0)
+    monkeypatch.setattr("ledgermq.broker.consumers.health.removed_messages.REPORTED_MS", 0)
     table = site.brokers.name_servers[0].server.table
     address = (await site.brokers.leader()).config.address
     await until(lambda: table.route("Orders").broker_datas[0].leader == address)

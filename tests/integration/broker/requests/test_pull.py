@@ -470,7 +470,7 @@ async def test_held_pulls_of_a_closed_connection_are_removed(tmp_path: Path) -> 
 async def test_pull_over_the_limit_of_held_pulls_is_answered_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ledgermq.broker.requests.pull.long_polling.MAX_HELD", 2)
+    monkeypatch.setattr("ledgermq.broker.consumers.long_polling.MAX_HELD", 2)
     async with Brokers(tmp_path) as group:
         app = await filled(group)
         tasks = [asyncio.create_task(group.ask(app, waiting(5))) for _ in range(2)]

@@ -5,7 +5,7 @@ from itertools import chain, repeat
 
 import pytest
 
-from ledgermq.broker.health.members import ask_members
+from ledgermq.broker.consumers.health.members import ask_members
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData

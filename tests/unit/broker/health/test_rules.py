@@ -4,13 +4,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from ledgermq.broker.health import rules
-from ledgermq.broker.health.facts import GroupFacts, MemberFacts, Now, Obstacle, QueueFacts
-from ledgermq.broker.health.outcomes import Outcomes, Totals
-from ledgermq.broker.health.progress import Progress, with_sample
-from ledgermq.broker.health.restarts import Restarts
-from ledgermq.broker.health.stalls import StalledGroup
-from ledgermq.broker.health.track import Track
+from ledgermq.broker.consumers.health import rules
+from ledgermq.broker.consumers.health.facts import (
+    GroupFacts,
+    MemberFacts,
+    Now,
+    Obstacle,
+    QueueFacts,
+)
+from ledgermq.broker.consumers.health.outcomes import Outcomes, Totals
+from ledgermq.broker.consumers.health.progress import Progress, with_sample
+from ledgermq.broker.consumers.health.restarts import Restarts
+from ledgermq.broker.consumers.health.stalls import StalledGroup
+from ledgermq.broker.consumers.health.track import Track
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.health import combined
 from ledgermq.dashboard.pages.consumer_health import state_badge

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledgermq.broker.requests.pull.leader_hint import LeaderHint
+from ledgermq.broker.consumers.leader_hint import LeaderHint
 
 
 @pytest.mark.parametrize(

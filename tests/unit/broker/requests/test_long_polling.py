@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.broker.requests.pull import long_polling
-from ledgermq.broker.requests.pull.long_polling import HeldPull, LongPolling
+from ledgermq.broker.consumers import long_polling
+from ledgermq.broker.consumers.long_polling import HeldPull, LongPolling
 from tests.support import until
 
 FAR_MS = 1 << 60

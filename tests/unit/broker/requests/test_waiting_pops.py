@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ledgermq.broker.requests.pop.waiting_pops import ANY_QUEUE, WaitingPops
-from ledgermq.broker.requests.pull.long_polling import HeldPull
+from ledgermq.broker.consumers.long_polling import HeldPull
+from ledgermq.broker.consumers.waiting_pops import ANY_QUEUE, WaitingPops
 
 
 @pytest.mark.parametrize("woken", [0, 1, 2, 3])

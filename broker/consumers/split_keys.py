@@ -5,8 +5,8 @@ from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.broker.delivery.pop.invisible import GroupQueue
 from ledgermq.broker.delivery.pop.keys.leases import KeyLeases
+from ledgermq.broker.state.offset_keys import GroupQueue
 
 log = get_logger(__name__)
 

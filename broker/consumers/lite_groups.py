@@ -10,7 +10,6 @@ from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
-from ledgermq.broker.delivery.pop.invisible import GroupQueue
 from ledgermq.broker.delivery.pop.keys.rows import key_of
 from ledgermq.broker.delivery.pop.keys.subscribers import (
     KEPT_CLAIMS,
@@ -34,6 +33,7 @@ from ledgermq.broker.state.group_events import (
     TopicChanged,
     TopicDeleted,
 )
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.parts.claims import ClaimsDelete
 from ledgermq.remoting.message import decode_properties

@@ -7,11 +7,11 @@ from typing import Final, NamedTuple
 from msgspec.structs import astuple
 
 from ledgermq.base import budget
-from ledgermq.broker.delivery.pop.invisible import GroupQueue
 from ledgermq.broker.delivery.pop.keys.leases import KeyLeases
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.bodies.health import Cause
 from ledgermq.remoting.connection import Connection
 

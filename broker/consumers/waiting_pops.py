@@ -8,10 +8,11 @@ nothing.
 from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Final
 
-from ledgermq.broker.delivery.pop.invisible import GroupQueue
 from ledgermq.broker.interfaces import Arrivals
-from ledgermq.broker.requests.pull.long_polling import Held, LongPolling, Rejection
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.broker.state.topics import is_retry, pop_retry_topic
+
+from .long_polling import Held, LongPolling, Rejection
 
 ANY_QUEUE: Final = -1
 

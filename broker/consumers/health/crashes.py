@@ -4,11 +4,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from ledgermq.base import budget
-from ledgermq.broker.delivery.pop.invisible import GroupQueue
 from ledgermq.broker.delivery.pop.lease_states import History
 from ledgermq.broker.delivery.pop.popped import PoppedMessages
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.bodies.health import Cause
 from ledgermq.remoting.headers.pop import FREE_EXPIRIES
 

@@ -8,21 +8,13 @@ from weakref import WeakValueDictionary
 
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.consumers.filter_conflicts import FilterConflicts
-from ledgermq.broker.consumers.inherited_retries import InheritedRetries
-from ledgermq.broker.consumers.latest import LatestMoments
-from ledgermq.broker.consumers.lock_life import LockLife
-from ledgermq.broker.consumers.pending_resets import PendingResets
-from ledgermq.broker.consumers.queue_modes import QueueModes
-from ledgermq.broker.consumers.skips import SkipReports
+from ledgermq.broker.consumers.health.backlog import Backlogs
+from ledgermq.broker.consumers.health.obstacles import Obstacles
+from ledgermq.broker.consumers.health.queues import Queues
+from ledgermq.broker.consumers.health.watch import ConsumerWatch
 from ledgermq.broker.delivery.losses import Losses
-from ledgermq.broker.delivery.pop.invisible import GroupQueue
 from ledgermq.broker.delivery.pop.retries import is_needed_by_others, retry_owners, retry_queues
 from ledgermq.broker.delivery.services import DeliveryServices
-from ledgermq.broker.health.backlog import Backlogs
-from ledgermq.broker.health.obstacles import Obstacles
-from ledgermq.broker.health.queues import Queues
-from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts, LiteSwitches
 from ledgermq.broker.log.engine import Engine
@@ -38,18 +30,25 @@ from ledgermq.broker.state.group_events import (
     OffsetsReset,
 )
 from ledgermq.broker.state.lock_rows import LockRows
-from ledgermq.broker.state.offset_keys import FlatOffsets
+from ledgermq.broker.state.offset_keys import FlatOffsets, GroupQueue
 from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.connection import Connection
 
-from .consumers.answered_reset import AnsweredReset
-from .consumers.client_manager import ClientManager
-from .pop.lite_groups import LiteGroups
-from .pop.waiting_pops import WaitingPops
-from .pull.long_polling import LongPolling
+from .answered_reset import AnsweredReset
+from .client_manager import ClientManager
+from .filter_conflicts import FilterConflicts
+from .inherited_retries import InheritedRetries
+from .latest import LatestMoments
+from .lite_groups import LiteGroups
+from .lock_life import LockLife
+from .long_polling import LongPolling
+from .pending_resets import PendingResets
+from .queue_modes import QueueModes
+from .skips import SkipReports
+from .waiting_pops import WaitingPops
 
 _EXPIRE_S, _END_LOCKS_S = 10.0, 0.5
 # Offsets that are written in one loop iteration.

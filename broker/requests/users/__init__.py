@@ -1,1 +1,0 @@
-"""Users and rules: their requests, their changes, and their exchange between brokers."""

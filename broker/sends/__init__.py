@@ -1,0 +1,1 @@
+"""What the leader keeps for sends: their checks, appends, responses and recent keys."""
