@@ -14,11 +14,8 @@ unset ROCKETMQ_HOME
 # The first network fault builds toxiproxy-server there, unless it is on the PATH.
 export LEDGERMQ_TOXIPROXY_FOLDER="$venv/toxiproxy"
 
-# The environment of an older release lacks some commands. The dashboard has packages of its own.
+# The dashboard has packages of its own.
 case " $* " in
-" kill "* | " pause "* | " resume "* | " heal "* | " load "* | " status -"*)
-    has_local faults || ensure_venv
-    ;;
 *" dashboard "* | *" --dashboard "*)
     "$python" -c 'import aiohttp, jinja2' 2>/dev/null || ensure_venv dashboard
     ;;

@@ -330,8 +330,8 @@ ensure_venv() {
     is_installed "${1:-}" || install_locked "${1:-}" || exit
 }
 
-# has_local [FOLDER]: true if the environment's version of ledgermq has ledgermq/local/FOLDER.
-has_local() {
-    set -- "$venv"/lib/python*/site-packages/ledgermq/local/"${1:-}"
+# has_package: true if the environment has an installation of ledgermq, which may be outdated.
+has_package() {
+    set -- "$venv"/lib/python*/site-packages/ledgermq/local
     [ -x "$python" ] && [ -d "$1" ]
 }

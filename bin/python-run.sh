@@ -38,6 +38,6 @@ run_module() {
 # run_installed NAME ARGUMENT...: the same for a program that starts nothing; it does not wait for
 # the installation of changed sources.
 run_installed() {
-    has_local || ensure_venv
+    has_package || ensure_venv
     exec "$python" -P -m "$@"
 }

@@ -17,7 +17,7 @@ _TIMEOUT_MS = 1000
 async def check_store(
     client: RemotingClient, server: str, config: BrokerConfig, store: StoreAt | None
 ) -> RegisterBrokerResponse:
-    """Return the response; an empty one for a silent or older name server.
+    """Return the response; an empty one for a silent name server, or one of Java.
 
     Without a store, the response only tells what the name server supports.
     """

@@ -1,6 +1,7 @@
 """Describes what a group cannot repair by itself; each function returns "" if all is well."""
 
 from .member_list import configured, is_no_majority
+from .peers import TOO_OLD
 from .server import LogServer
 
 
@@ -14,6 +15,12 @@ def about_copy(node: LogServer) -> str:
         f" messages, so the election needs all nodes. Start {away}. If that is not possible,"
         " restart the node with the longest log once with mqbroker --bootstrap"
     )
+
+
+def about_releases(node: LogServer) -> str:
+    """Return which members run a release that this node refuses."""
+    old = node.members.too_old
+    return TOO_OLD.format(peer=f"each of {', '.join(old)}" if old[1:] else old[0]) if old else ""
 
 
 def about_bootstrap(node: LogServer) -> str:

@@ -41,37 +41,33 @@ class LogComparison:
         self._compared = {core.self_id}
         self._gives_way = self._is_decided = False
 
-    def on_report(self, peer: NodeId, address: tuple[str, int], end: Report | None) -> None:
-        """Compare the log of a node that has replied to a HELLO; an older one sends no report."""
+    def on_report(self, peer: NodeId, address: tuple[str, int], end: Report) -> None:
+        """Compare the log of a node that has replied to a HELLO."""
         if self._is_decided and (not self._core.bootstraps or self._core.leader is not None):
             return
         self._compared.add(peer)
         # The present end: this node may have led already, and given entries to the other one.
         own, node = Report.of(self._core, has_bootstrap=True), f"{peer} at {join_address(*address)}"
-        if end is None:
-            reason = f"{node} runs an older ledgermq, which does not report its log. Upgrade it"
-            self._objections[peer] = (own.term, own.index, reason)
+        # Of two logs with the same end, the one that still has its oldest files is longer.
+        is_same_end = (end.term, end.index) == (own.term, own.index)
+        has_older = is_same_end and end.begin < self._skipped_to
+        if (end.term, end.index) <= (own.term, own.index) and not has_older:
+            return
+        if end.has_bootstrap:
+            log.warning("%s has --bootstrap too, and a longer log: it may lead", node)
+            self._gives_way = True
+        elif end.term >= own.term + FAR_TERMS and self._core.is_copy:
+            log.warning("%s has been bootstrapped already: this copy joins it", node)
+            self._gives_way = True
         else:
-            # Of two logs with the same end, the one that still has its oldest files is longer.
-            is_same_end = (end.term, end.index) == (own.term, own.index)
-            has_older = is_same_end and end.begin < self._skipped_to
-            if (end.term, end.index) <= (own.term, own.index) and not has_older:
-                return
-            if end.has_bootstrap:
-                log.warning("%s has --bootstrap too, and a longer log: it may lead", node)
-                self._gives_way = True
-            elif end.term >= own.term + FAR_TERMS and self._core.is_copy:
-                log.warning("%s has been bootstrapped already: this copy joins it", node)
-                self._gives_way = True
-            else:
-                what = f"a longer log ({end}) than this node ({own})"
-                if has_older:
-                    what = "old log files that this node lacks"
-                reason = (
-                    f"{node} has {what}. Start this node without --bootstrap. If no leader is"
-                    f" elected, restart {peer} with it"
-                )
-                self._objections[peer] = (end.term, end.index, reason)
+            what = f"a longer log ({end}) than this node ({own})"
+            if has_older:
+                what = "old log files that this node lacks"
+            reason = (
+                f"{node} has {what}. Start this node without --bootstrap. If no leader is"
+                f" elected, restart {peer} with it"
+            )
+            self._objections[peer] = (end.term, end.index, reason)
         if self._is_decided:
             try:
                 self.decide(())

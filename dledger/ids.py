@@ -54,17 +54,15 @@ class Greeting(NamedTuple):
     Attributes:
         store: id of its store.
         is_new: it asks to be filled and admitted.
-        can_bind: it runs a release in which a leader binds a store before admitting it.
         version: term and index of its newest member list.
         stores: the voters' store ids in that list. If the list names this store or its original,
             even as a learner, both store ids are included.
         originals: its store ids before it was copied; empty once it is admitted.
-        election_min_ms: how long it grants no vote after a heartbeat; None if it does not say.
+        election_min_ms: how long it grants no vote after a heartbeat; None in its own greeting.
     """
 
     store: str = ""
     is_new: bool = False
-    can_bind: bool = False
     version: tuple[int, int] = NONE, NONE
     stores: frozenset[str] = frozenset()
     originals: frozenset[str] = frozenset()

@@ -43,7 +43,7 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     Attributes:
         from_file: only its store ids apply; each node takes the members from its configuration.
         replaced: the stores that this list replaces; in a snapshot, those of earlier lists too.
-        moved: the moves among them, with the fields that 0.4.0 cannot read.
+        moved: the moves among them, with their further fields.
     """
 
     index: int

@@ -31,7 +31,7 @@ def check_saved_size(snapshot: Snapshot) -> None:
 
 
 def check_announced_size(message: InstallSnapshot) -> None:
-    """Raise `FrameError` for a snapshot over the limit, which an older release may have saved."""
+    """Raise `FrameError` for a snapshot over the limit."""
     if message.total_bytes > MAX_SNAPSHOT_BYTES:
         raise FrameError(
             f"leader {message.sender} sends a snapshot of {message.total_bytes} bytes; this"

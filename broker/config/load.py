@@ -55,7 +55,7 @@ def read_config(
     problems = reading.problems + check_kind(config, reading.place, reader.invalid)
     warnings = reading.warnings + suspicious_values(config, reader.valid)
     found = unusable_values(config, reader.valid, reader.ignored.values(), local_ip)
-    # A store shows that Java, or an older version, started with these values: keep it working.
+    # A store shows that a broker has started with these values: keep it working.
     (warnings if has_store(config) else problems).extend(found)
     if not problems:
         problems, more = check_combinations(config, reading.place)

@@ -336,9 +336,8 @@ class ServiceKeys:
     )  # fmt: skip
     election_timeout_min_ms: int = key(
         "electionTimeoutMinMs", v.integer(10, 600_000), 1000,
-        "Minimum silence of the leader before an election. Change it node by node; with nodes of"
-        " 0.7.0 or older, it must be the same on all. If it is too low, a busy machine causes"
-        " elections",
+        "Minimum silence of the leader before an election. Change it node by node. If it is too"
+        " low, a busy machine causes elections",
         unit="ms", ours=True, inert=GROUP_ONLY,
     )  # fmt: skip
     election_timeout_max_ms: int = key(

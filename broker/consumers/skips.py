@@ -52,7 +52,7 @@ class Skips(NamedTuple):
     Attributes:
         first_ms: the store time of the oldest one.
         last_ms: the time of the last skip.
-        checked_ms: equals `last_ms`, unless an older leader has outdated the further fields.
+        checked_ms: equals `last_ms`, except in rows that 0.6.0 has stored without the next fields.
         unwanted_by: the hash of a filter that wants none of them; 0: none is known.
         suspended_ms: since when no member wants them; 0: one may. A replay sets it to 1.
     """

@@ -4,7 +4,7 @@ import logging
 
 from ledgermq.dledger import advice
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.bodies.route import COPIED_STORE, NEEDS_BOOTSTRAP, TOO_FEW_PEERS
+from ledgermq.remoting.bodies.route import COPIED_STORE, NEEDS_BOOTSTRAP, OLD_MEMBERS, TOO_FEW_PEERS
 
 log = logging.getLogger(__name__)
 
@@ -25,6 +25,7 @@ class MemberAdvice:
         found = {
             NEEDS_BOOTSTRAP: advice.about_bootstrap(self._node),
             COPIED_STORE: advice.about_copy(self._node),
+            OLD_MEMBERS: advice.about_releases(self._node),
             TOO_FEW_PEERS: advice.about_peers(self._node),
         }
         before, self.reports = self.reports, {key: text for key, text in found.items() if text}
@@ -36,4 +37,4 @@ class MemberAdvice:
     @property
     def explains_no_leader(self) -> bool:
         """Whether a report says why the group has no leader."""
-        return NEEDS_BOOTSTRAP in self.reports or COPIED_STORE in self.reports
+        return not self.reports.keys().isdisjoint((NEEDS_BOOTSTRAP, COPIED_STORE, OLD_MEMBERS))

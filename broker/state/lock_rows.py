@@ -1,7 +1,7 @@
 """Stores the holders of ordered locks as hidden rows among the consumer offsets.
 
-Older releases keep such rows, but do not update them. So each leader also stores its term, and the
-rows count only if the previous leader has done so.
+Each leader also stores its term. The rows count only if the previous leader has done so, because
+they may be outdated otherwise.
 """
 
 from collections.abc import Callable, Mapping

@@ -40,7 +40,7 @@ INTERVAL_S: Final = 1.0
 _TIMEOUT_MS: Final = 5000
 # A response ends with the first record beyond this size.
 _PAGE_BYTES: Final = 64 << 10
-# Java brokers and earlier releases are asked this seldom.
+# Java's brokers are asked this seldom.
 _UNSUPPORTED_MS: Final = 10_000
 # A broker that has left the name servers without retiring counts as absent for this time.
 _ABSENT_MS: Final = 7 * 24 * 3600 * 1000

@@ -45,7 +45,7 @@ class Elections:
 
     def add(self, status: BrokerStatus, now_ms: int) -> None:
         """Take a node's status, which has arrived at this time."""
-        for node, term, first_age_ms, last_age_ms in status.leaders or ():
+        for node, term, first_age_ms, last_age_ms in status.leaders:
             is_over = status.term > term or status.role != "LEADER"
             seen = _Witness(now_ms - first_age_ms, now_ms - last_age_ms, is_over)
             witnesses = self._witnesses.setdefault(term, {})
@@ -55,7 +55,7 @@ class Elections:
             if known.first_ms < seen.first_ms and (node != status.node or known.is_over):
                 seen = seen._replace(first_ms=known.first_ms)
             self._leaders[term], witnesses[status.node] = node, seen
-        self._before |= {t: b for b, t in pairwise(status.terms or ()) if t in self._leaders}
+        self._before |= {t: b for b, t in pairwise(status.terms) if t in self._leaders}
         for term in sorted(self._leaders)[:-_KEPT_TERMS]:
             del self._leaders[term], self._witnesses[term]
             self._before.pop(term, None)

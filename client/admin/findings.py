@@ -280,10 +280,10 @@ class GroupHealth:
 
     Attributes:
         state: "keeping_up", "catching_up", "falling_behind", "failing", "stuck", "without_members"
-            or "muted". It is "unknown" for a broadcasting group, at Java brokers and those of
-            0.2.0, and for a group with a backlog during the first seconds of a new leader. A group
-            without findings is also "unknown" while a broker group has no leader, or no leader has
-            one of its topics.
+            or "muted". It is "unknown" for a broadcasting group, at Java's brokers, and for a
+            group with a backlog during the first seconds of a new leader. A group without findings
+            is also "unknown" while a broker group has no leader, or no leader has one of its
+            topics.
         members: the number of connected consumers.
         topics: those that they subscribe, without retry topics.
         lag: the number of unfinished messages.

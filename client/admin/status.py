@@ -75,8 +75,7 @@ class BrokerStatus:
         match_indexes: at a leader, the last entry that each other member shares with it.
         slow: at a leader, the nodes that do not keep up, each with its address and the reason.
         heard_ms: how long ago the node has last heard each peer; a peer never heard is missing.
-            Followers hear each other only in elections. This and the following attributes are
-            None at older brokers.
+            Followers hear each other only in elections.
         reached_at: the address that it has dialled for each peer to which it is connected.
         terms: the last terms of its log, each with its first index; oldest first.
         leaders: the last leaders that it has known; oldest first. See `Elections`.
@@ -131,18 +130,12 @@ class BrokerStatus:
         self.missing_copies = table.get(route.MISSING_COPIES, "")
         self.needs_bootstrap = table.get(route.NEEDS_BOOTSTRAP, "")
         self.copied_store = table.get(route.COPIED_STORE, "")
+        self.old_members = table.get(route.OLD_MEMBERS, "")
         self.fenced = table.get(route.FENCED, "")
         self.too_few_peers = table.get(route.TOO_FEW_PEERS, "")
 
     def _read_recent(self, table: Mapping[str, str]) -> None:
-        self.heard_ms: dict[str, int] | None = None
-        self.reached_at: dict[str, str] | None = None
-        self.terms: dict[int, int] | None = None
-        self.leaders: list[SeenLeader] | None = None
-        self.drops: list[Drop] | None = None
-        self.dropped_entries = _integer(table, route.DROPPED_ENTRIES)
-        if self.dropped_entries is None:
-            return
+        self.dropped_entries = _integer(table, route.DROPPED_ENTRIES) or 0
 
         def rows(key: str, separator: str = ":") -> list[list[str]]:
             return [row.split(separator) for row in table.get(key, "").split()]
@@ -163,9 +156,9 @@ class BrokerStatus:
 
     @property
     def peers(self) -> set[str]:
-        """The other members that this node names; older followers name only unreachable ones."""
+        """The other members that this node names."""
         away = (*self.unreachable, *self.table.get(route.UNLINKED, "").split(", "))
-        return {*self.match_indexes, *(self.reached_at or ()), *(p.split()[0] for p in away if p)}
+        return {*self.match_indexes, *self.reached_at, *(p.split()[0] for p in away if p)}
 
     @property
     def unheard(self) -> set[str]:
@@ -173,10 +166,10 @@ class BrokerStatus:
 
         A follower with a leader expects nothing from the other followers.
         """
-        if self.leader or route.NO_VOTE in self.table or self.heard_ms is None:
+        if self.leader or route.NO_VOTE in self.table:
             return set()
         heard = {peer for peer, age_ms in self.heard_ms.items() if age_ms < UNHEARD_MS}
-        return set(self.reached_at or ()) - heard
+        return set(self.reached_at) - heard
 
     @property
     def disk_state(self) -> str:

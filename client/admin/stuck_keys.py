@@ -44,7 +44,7 @@ class StuckKey:
 
 
 async def stuck_keys(session: Session, group: str) -> list[StuckKey]:
-    """Return the oldest stuck keys at all leaders; those up to 0.4.0 list none."""
+    """Return the oldest stuck keys at all leaders; Java's brokers list none."""
 
     async def ask(session: Session, address: str) -> StuckKeyList | None:
         code, unsupported = RequestCode.GET_STUCK_KEYS, ResponseCode.REQUEST_CODE_NOT_SUPPORTED

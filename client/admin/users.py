@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -37,10 +37,6 @@ from .session import Session
 from .status import BrokerStatus
 
 B = TypeVar("B", bound=Body)
-NOT_SHARED: Final = (
-    "cannot pass it on before all nodes of the group are upgraded and up, and a broker that has"
-    " missed it can undo it"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,17 +211,10 @@ async def store_addresses(session: Session, cluster: str) -> list[str]:
     return [store.address for store in await _stores(session, cluster)]
 
 
-async def change_broker(
-    session: Session, address: str, change: Change
-) -> tuple[set[str], bool | None]:
-    """Apply a change at a broker.
-
-    Returns:
-        The names of its cluster that have left the routes, and whether the other brokers take the
-        change from it; None if it does not say.
-    """
+async def change_broker(session: Session, address: str, change: Change) -> set[str]:
+    """Apply a change at a broker; return the names of its cluster that have left the routes."""
     answer = UserChangeResponse.from_ext((await session.call_broker(address, *change)).ext)
-    return set((answer.lmq_absent or "").split()), answer.lmq_shared
+    return set((answer.lmq_absent or "").split())
 
 
 async def change_cluster(
@@ -239,20 +228,17 @@ async def change_cluster(
         The broker names that have left the routes, and so do not have the change yet.
 
     Raises:
-        AdminError: some registered brokers do not have the change, or absent ones will not get it.
+        AdminError: some registered brokers do not have the change.
     """
     stores = await _stores(session, cluster)
     errors: list[tuple[str, AdminError]] = []
     absent: set[str] = set()
-    is_shared = False
     for store in stores:
         try:
-            missing, shares = await change_broker(session, store.address, change)
+            absent |= await change_broker(session, store.address, change)
         except AdminError as e:
             errors.append((store.broker_name, e))
             continue
-        absent |= missing
-        is_shared |= bool(shares)
         for address in store.addresses:
             done(address)
     absent -= {store.broker_name for store in stores}
@@ -263,12 +249,6 @@ async def change_cluster(
         raise AdminError(
             "; ".join(problems + [f"{name} is not registered" for name in sorted(absent)]),
             "The other brokers have the change. mqadmin doctor shows whether it has arrived since",
-        )
-    if absent and not is_shared:
-        raise AdminError(
-            f"not reached, because no name server lists it: {', '.join(sorted(absent))}. The other"
-            f" brokers have the change, but {NOT_SHARED}",
-            "Repeat the command when it is back",
         )
     return absent
 

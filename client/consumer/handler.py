@@ -1,8 +1,6 @@
 """Checks of a handler and its result, so that a slip does not acknowledge a message."""
 
 import inspect
-import math
-import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from functools import lru_cache, partial
@@ -51,40 +49,26 @@ def check_handler(handler: Any) -> None:
         ) from e
 
 
-def warn_of_argument(name: str, value: object, used: object, next_step: str) -> None:
-    """Warn of a value that a release has accepted; a consumer's constructor calls the caller."""
-    warnings.warn(f"{name}={value!r} counts as {used}. {next_step}", RuntimeWarning, stacklevel=4)
-
-
 def checked_concurrency(concurrency: Any, limit: int = 1_000_000) -> int:
-    """Return the argument `concurrency` of a consumer, as a whole number up to `limit`."""
-    if not isinstance(concurrency, SupportsFloat):
-        raise WrongType(f"concurrency of type {type(concurrency).__name__}", "Give a number")
-    if not float(concurrency) >= 1:
-        raise InvalidArgument(f"concurrency={concurrency}", "Give 1 or more")
-    used = int(min(float(concurrency), limit))
-    if used != concurrency:
-        warn_of_argument("concurrency", concurrency, used, "Give that number")
-    return used
+    """Return the argument `concurrency` of a consumer, a whole number up to `limit`."""
+    return _whole_number("concurrency", concurrency, 1, limit)
 
 
-def checked_retries(max_retries: Any, *, is_strict: bool = False) -> int:
-    """Return the argument `max_retries` of a consumer, as brokers accept it.
+def checked_retries(max_retries: Any) -> int:
+    """Return the argument `max_retries` of a consumer; brokers accept no more than 31 bits."""
+    if isinstance(max_retries, SupportsFloat) and float(max_retries) > _MAX_INT32:
+        return _MAX_INT32
+    return _whole_number("max_retries", max_retries, 0, _MAX_INT32)
 
-    Raises:
-        WrongType: it is no number, and `is_strict`. Other consumers get a warning, because the
-            releases ran with any value until a message failed.
-    """
-    next_step, used = "Give a whole number, 0 or more", MAX_RETRIES
-    if isinstance(max_retries, SupportsFloat):
-        if not float(max_retries) < _MAX_INT32:
-            return _MAX_INT32
-        used = math.ceil(max(float(max_retries), 0))
-    elif is_strict:
-        raise WrongType(f"max_retries of type {type(max_retries).__name__}", next_step)
-    if used != max_retries:
-        warn_of_argument("max_retries", max_retries, used, next_step)
-    return used
+
+def _whole_number(name: str, value: Any, least: int, most: int) -> int:
+    next_step = f"Give a whole number from {least} to {most:,}"
+    if not isinstance(value, SupportsFloat):
+        raise WrongType(f"{name} of type {type(value).__name__}", next_step)
+    number = float(value)
+    if not (least <= number <= most and number.is_integer()):
+        raise InvalidArgument(f"{name}={value}", next_step)
+    return int(number)
 
 
 def handler_timeout_s(timeout: Seconds | None) -> float | None:

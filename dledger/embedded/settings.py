@@ -19,7 +19,6 @@ from ledgermq.dledger.config import ServerConfig
 from ledgermq.dledger.disk import Disk, ensure_folder
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId, RaftConfig, Timing
-from ledgermq.dledger.rpc.greetings import STORES_WORD
 from ledgermq.dledger.rpc.security import NO_DEMANDS, PeerSecurity
 from ledgermq.dledger.store.segments import translated_errors
 
@@ -144,7 +143,6 @@ def server_config(
         address="",
         listen_host=listen_host,
         security=security,
-        features=(STORES_WORD,),
         bootstrap=bool(recover),
         force=recover == "force",
     )

@@ -93,11 +93,10 @@ def counted_standing(s: RaftState, peer: NodeId, reported: Standing) -> Standing
 def check_own_store(s: RaftState) -> None:
     """Stop being a MEMBER if the list names another store, so that a leader may bind this one.
 
-    There are two exceptions. A leader of an older release admits a store without binding it first.
-    A sole voter has no other node that could admit it.
+    A sole voter stays one, because no other node could admit it.
     """
     is_stale = s.standing is Standing.MEMBER and is_displaced(s, s.config.self_id)
-    if is_stale and s.config.peers and (s.leader is None or _can_bind(s, s.leader)):
+    if is_stale and s.config.peers:
         s.standing = Standing.DAMAGED
 
 
@@ -113,7 +112,7 @@ def own_greeting(s: RaftState) -> Greeting:
     is_new = s.standing is not Standing.MEMBER or is_displaced(s, self_id)
     version = s.binding.term, s.binding.index
     originals = s.originals if is_new else frozenset()
-    return Greeting(s.store, is_new, s.can_bind, version, frozenset(named), originals)
+    return Greeting(s.store, is_new, version, frozenset(named), originals)
 
 
 def may_follow(own: Greeting, other: Greeting) -> bool:
@@ -144,9 +143,6 @@ def judge(s: RaftState, peer: NodeId, other: Greeting, *, is_reached: bool) -> V
         return Verdict.OTHER_INCARNATION
     # This node's member list may be outdated: the sender has a newer one, or it is uncommitted.
     is_open = other.version > own.version or s.commit < s.binding.index
-    # An EMPTY store may get an old member list from a group that has since been rolled back to
-    # a release without store ids.
-    is_open |= s.standing is Standing.EMPTY and not other.stores
     # A new learner has no store id yet, so only its address tells it from a former machine.
     is_free = named is None and (is_reached or peer not in s.config.learners)
     return Verdict.ACCEPTED if other.is_new or is_open or is_free else Verdict.REPLACED
@@ -166,7 +162,7 @@ def judge_place(
     """
     if holder is not None and _is_occupied(s, peer, other, holder):
         return Verdict.OCCUPIED
-    # A leader of 0.2.0 does not check its followers' store ids, so a replaced node must refuse.
+    # The peer accepts this store while its newer list is uncommitted, so this node must refuse.
     is_outdated = listed not in {"", s.store} and not own_greeting(s).is_new
     return Verdict.OUTDATED if is_outdated else Verdict.ACCEPTED
 
@@ -195,15 +191,11 @@ def _is_occupied(s: RaftState, peer: NodeId, other: Greeting, holder: Holder) ->
 # --- the leader binds stores ------------------------------------------------------------------
 
 
-def _can_bind(s: RaftState, peer: NodeId) -> bool:
-    return peer in s.greetings and s.greetings[peer].can_bind
-
-
 def awaits_binding(s: RaftState, node: NodeId) -> bool:
     """Leader: return whether an entry must name this store before it becomes a MEMBER.
 
-    A group binds its first stores when all its members are up and run a release that binds stores.
-    A bootstrap does not wait for the members that are down.
+    A group binds its first stores when all its members are up. A bootstrap does not wait for the
+    members that are down.
     """
     if not s.can_bind or is_named(s, node):
         return False
@@ -211,7 +203,7 @@ def awaits_binding(s: RaftState, node: NodeId) -> bool:
         return True
     present = [peer for peer in s.config.receivers if peer in s.linked or peer in s.granted]
     is_whole = s.bootstraps or len(present) == len(s.config.receivers)
-    return is_whole and bool(present) and all(_can_bind(s, peer) for peer in present)
+    return is_whole and bool(present) and all(peer in s.greetings for peer in present)
 
 
 def bind_electors(s: RaftState) -> None:

@@ -11,7 +11,7 @@ from .codec import Frame, Kind, encode
 
 T = TypeVar("T")
 
-# Only a node that announces this word gets these frames.
+# Only a node that announces this word gets these frames; a library's node does not.
 PROBES_WORD = "vitals"
 KINDS = frozenset({Kind.PROBE, Kind.PROBE_REPLY, Kind.VITALS})
 # Longer than an Ethernet packet, so that a link which loses full packets loses the probes too.

@@ -18,7 +18,7 @@ from .slots import refuse_newer
 
 # Version 1 had no "check". Version 3 has "members", and is written once the log has a list of them.
 # Both 2 and 3 may have "stores", the lists with `from_file`, "fileId", "originals" and
-# "electionMs". Older releases ignore these.
+# "electionMs".
 FORMAT_VERSION = 3
 _WITHOUT_MEMBERS = 2
 # A copy may be copied again before a list names it.

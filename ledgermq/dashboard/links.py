@@ -35,9 +35,9 @@ def _state(ends: Ends, known: Mapping[str, Broker], drill: DrillState | None) ->
     views = [
         (broker.info, ends[broker.node == ends[0]])
         for broker in brokers
-        if broker.role != DOWN and broker.info.reached_at is not None
+        if broker.role != DOWN and broker.info.node
     ]
-    is_closed = any(peer not in (info.reached_at or ()) for info, peer in views)
+    is_closed = any(peer not in info.reached_at for info, peer in views)
     is_silent = any(peer in info.unheard for info, peer in views)
     if is_closed or any(b.role == DOWN for b in brokers) or (is_silent and len(brokers) < 2):
         return AWAY

@@ -15,7 +15,7 @@ def shown_indexes(logs: Sequence[BrokerStatus]) -> list[int | None]:
     Logs may be far apart, so the columns are the end of each log, and the last changes of term.
     """
     ends = {log.last_index for log in logs if log.last_index >= 0}
-    firsts = sorted({first for log in logs for first in (log.terms or {}).values()})
+    firsts = sorted({first for log in logs for first in log.terms.values()})
     wanted = [
         *sorted(ends, reverse=True),
         *(end - 1 for end in ends),
@@ -38,4 +38,4 @@ def _with_gaps(indexes: set[int]) -> list[int | None]:
 
 def term_at(log: BrokerStatus, index: int) -> int | None:
     """Return the term of an entry; None if the node's status does not reach back to it."""
-    return max((term for term, first in (log.terms or {}).items() if first <= index), default=None)
+    return max((term for term, first in log.terms.items() if first <= index), default=None)

@@ -130,7 +130,7 @@ class Receipt(NamedTuple):
         code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
         reply = await calls.ask("change invisible time", self.queue, code, header, timeout_ms)
         if header.lmq_renewal:
-            return self  # every leader, also one of 0.3.0, keeps the last request's handle valid
+            return self  # the leader keeps the last request's handle valid
         changed = ChangeInvisibleTimeResponse.from_ext(reply.ext)
         return self._replace(handle=self.handle.renewed(changed))
 

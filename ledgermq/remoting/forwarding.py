@@ -18,7 +18,6 @@ CLIENT_FIELD = f"{FIELD_PREFIX}Client"
 HOLD_FIELD = f"{FIELD_PREFIX}HoldMs"
 # "1": the request was forwarded before, and the connection was lost before its answer came.
 # A relay appends a unique key for a send without one, and begins with "0" in the first attempt.
-# Brokers of 0.5.0 ignore that key, whereas a new field would fail their check of the signature.
 REPEAT_FIELD = f"{FIELD_PREFIX}Repeat"
 # The access key with which the client signed; the node signs the forwarded request itself.
 ACCOUNT_FIELD = f"{FIELD_PREFIX}Account"

@@ -62,13 +62,11 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
         pos: position in the log of the first message, or an earlier one in the same file.
         following: queue offset of the group's next pop; None: unchanged.
         lease: the lease of an ordered pop; set only by `lease_note`.
-        failed: `State.ends_in_failure`. Older nodes skip this field and count every redelivery;
-            0.3.0 does so for a lease.
+        failed: `State.ends_in_failure`.
         former: start and pop time of the handle that the message had before a change of its
-            invisible time. Older nodes skip this field, and ignore acks with that handle.
-        rows: for a group that is ordered by key; set only by `rows_note`. Older nodes skip this
-            field, and continue at the group's offset.
-        terms: of an unordered pop, unless `failed` says it all. Nodes up to 0.4.0 skip this field.
+            invisible time.
+        rows: for a group that is ordered by key; set only by `rows_note`.
+        terms: of an unordered pop, unless `failed` says it all.
     """
 
     handle: Handle
@@ -87,7 +85,7 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
         return self.terms or Terms(State.FAILED if self.failed else State.RELEASED)
 
     def set_terms(self, terms: Terms) -> None:
-        """Store the terms, for older nodes too."""
+        """Store the terms, and keep `failed` consistent with them."""
         self.terms, self.failed = terms, terms.state.ends_in_failure
 
     def visible_ms(self, now_ms: int) -> int:

@@ -36,7 +36,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         attempt: the client's id of the request; a request that repeats it gets the messages again.
         is_given_back, is_in_progress, failed: the stored form of `state`.
 
-    Nodes of 0.4.0 drop the last three fields, and older ones the last five. They keep `failed` in
+    Stores of 0.4.0 lack the last three fields, and older ones the last five. They have `failed` in
     the note or the row, from where a recovery takes it.
     """
 

@@ -32,7 +32,7 @@ class ArchiveTrim(Tagged, frozen=True, tag="archive.trim"):
 
 
 class _Archive(Tagged, frozen=True, tag="archive"):
-    """Only present if the group has had an archive: older releases cannot read it."""
+    """Only present if the group has had an archive."""
 
     state: ArchiveState
 

@@ -20,8 +20,7 @@ from .base import (
 class Noop(Tagged, frozen=True, tag="noop"):
     """The first record of a leader's term, a barrier, or a list that binds other stores.
 
-    Such a list follows the leader's id, behind a line break, here and in `Head`. Released nodes
-    reject a new record or field, but never read this text; so every group can still be rolled back.
+    Such a list follows the leader's id, behind a line break, here and in `Head`.
     """
 
     term: int

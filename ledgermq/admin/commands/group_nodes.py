@@ -53,7 +53,7 @@ def _absent(leader: BrokerStatus, states: Collection[BrokerStatus]) -> dict[str,
     """Return the members that have not responded, each with its key in `_ABSENCES`."""
     witnesses = [leader] if leader.node else states
     members = {peer for state in witnesses for peer in state.peers}
-    linked = {peer for state in witnesses for peer in state.reached_at or ()}
+    linked = {peer for state in witnesses for peer in state.reached_at}
     if leader.node:
         linked = members - {place.split()[0] for place in leader.unreachable}
     absent = sorted(members - {state.node for state in states})

@@ -77,11 +77,8 @@ async def _change(
             absent = await users.change_cluster(session, cluster.strip(), change, done)
         else:
             (address,) = await chosen_leaders(session, broker_addr, None)
-            absent, is_shared = await users.change_broker(session, address, change)
+            absent = await users.change_broker(session, address, change)
             done(address)
-            if is_shared is False:
-                output.warn(f"{address} has the change, but {users.NOT_SHARED}. Repeat it with -c")
-                absent = set()
     if absent:
         output.warn(users.absent_warning(absent))
     if common.as_json:

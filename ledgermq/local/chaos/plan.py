@@ -44,7 +44,7 @@ class Plan:
 
     @property
     def is_service(self) -> bool:
-        """Whether the run tests a service. Other runs have the faults and seeds of 0.2.0."""
+        """Whether the run tests a service."""
         return bool(self.workers or self.check)
 
     @property

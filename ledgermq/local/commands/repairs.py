@@ -89,7 +89,7 @@ def _tell_group(cluster: Cluster, group: str, healed: Collection[str], begun_s: 
 
 def _dropped_since(status: BrokerStatus | None, begun_s: float) -> int:
     since_ms = (time.monotonic() - begun_s) * 1000
-    return sum(drop.entries for drop in (status and status.drops) or () if drop.age_ms <= since_ms)
+    return sum(drop.entries for drop in (status.drops if status else ()) if drop.age_ms <= since_ms)
 
 
 def _behind(cluster: Cluster, state: State, each: NodeState, leader: NodeState) -> str:

@@ -35,7 +35,7 @@ from .inheritance import Inheritance, Rounds, Times
 log = get_logger(__name__)
 
 _HOLDER_BYTES, _ATTEMPT_BYTES = 8, 16
-# The response of brokers of 0.3.0 and of Java.
+# The response of Java's brokers.
 _UNKNOWN_REQUEST: Final = ResponseCode.REQUEST_CODE_NOT_SUPPORTED
 
 

@@ -16,6 +16,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.release import RELEASE
 from ledgermq.base.tasks import cancel_all, wait_up_to
 from ledgermq.client.errors import TopicNotFound
 from ledgermq.client.routing.instance import HEARTBEAT_S
@@ -225,7 +226,9 @@ class Roster:
             subscription_data_set=[s.to_data() for s in consumer.subscriptions.values()],
             lmq_upgrade=consumer.upgrade or None,
         )
-        body = HeartbeatData(client_id=consumer.id, consumer_data_set=[data]).encode()
+        body = HeartbeatData(
+            client_id=consumer.id, consumer_data_set=[data], lmq_release=RELEASE
+        ).encode()
         command = request(RequestCode.HEART_BEAT, body=body)
         command.language = consumer.language
         try:

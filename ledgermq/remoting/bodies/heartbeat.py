@@ -85,6 +85,7 @@ class HeartbeatData(Body):
         lmq_follows: ledgermq; a node of a broker group reports its role, now and after each change.
         lmq_relay: ledgermq, with `lmq_follows`; a follower passes the heartbeat on to its leader.
         lmq_padding: ledgermq; becomes the response's body, so that both need full-size packets.
+        lmq_release: ledgermq; the sender's release number.
     """
 
     client_id: str = msgspec.field(name="clientID", default="")
@@ -96,6 +97,7 @@ class HeartbeatData(Body):
     lmq_follows: bool | None = None
     lmq_relay: bool | None = None
     lmq_padding: str | None = None
+    lmq_release: int | None = None
 
     @classmethod
     def adapt(cls, tree: object) -> object:

@@ -6,14 +6,14 @@ from .heartbeat import ConsumerData
 
 
 class KnownMember(Body):
-    """A consumer; `silent_ms` is the time since its last heartbeat. Older nodes omit `pops`."""
+    """A consumer; `silent_ms` is the time since its last heartbeat."""
 
     client_id: str = ""
     address: str = ""
     language: str = ""
     version: int = 0
     silent_ms: int = 0
-    pops: bool | None = None
+    pops: bool = False
 
 
 class KnownGroup(ConsumerData):

@@ -14,7 +14,7 @@ DIALLED_FIELD: Final = "lmqDialled"
 NODE_FIELD: Final = "lmqNode"
 # In the relay's error for such a request: "true" if the node may have received it.
 SENT_FIELD: Final = "lmqSent"
-# In a change of file accounts: it is for the name servers. A relay of 0.5.0 ignores this.
+# In a change of file accounts: it is for the name servers.
 NAME_SERVERS_FIELD: Final = "lmqNameServers"
 
 

@@ -7,5 +7,5 @@ waiting messages has one row. In a lite consumer group with many rows, those of 
 subscriber are *parked*: they mean the same, but take little memory (`parked.py`).
 
 The group's stored offset is the lowest `first`, or the cursor. Whatever knows only that offset,
-such as a cut, a restore or an older leader, may repeat messages but skips none.
+such as a cut or a restore, may repeat messages but skips none.
 """

@@ -60,16 +60,11 @@ Each group has ports of its own, so that groups with host ports can share machin
 {{/* Compares the values with the groups that exist. `helm template` and `helm rollback` do not see those. */}}
 {{- define "ledgermq.checkExistingGroups" -}}
 {{- $wanted := dict }}
-{{- $rolling := list }}
 {{- range include "ledgermq.groups" . | fromJsonArray }}
   {{- $_ := set $wanted .name . }}
 {{- end }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
   {{- $name := .metadata.name }}
-  {{- /* Server-side apply cannot remove a field that the API server has defaulted. */}}
-  {{- if and (hasKey $wanted $name) .spec.updateStrategy.rollingUpdate (not (hasPrefix "v3" $.Capabilities.HelmVersion.Version)) }}
-    {{- $rolling = append $rolling $name }}
-  {{- end }}
   {{- $id := dig "labels" "ledgermq/group" "" .metadata }}
   {{- if and $id (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) (not (has $id ($.Values.retiredGroups | default list))) }}
     {{- if not (hasKey $wanted $name) }}
@@ -89,8 +84,5 @@ Each group has ports of its own, so that groups with host ports can share machin
       {{- end }}
     {{- end }}
   {{- end }}
-{{- end }}
-{{- with $rolling }}
-  {{- fail (printf "the brokers have rolling updates, which Helm 4 cannot turn off. Run this once, then repeat the upgrade; it restarts no pod: kubectl -n %s patch statefulset %s --type=merge -p '%s'" $.Release.Namespace (join " " .) `{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}`) }}
 {{- end }}
 {{- end }}

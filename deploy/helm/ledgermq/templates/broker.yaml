@@ -54,8 +54,8 @@ spec:
   replicas: {{ $group.values.replicas }}
   # A new group starts when all its nodes are up.
   podManagementPolicy: Parallel
-  # The updater replaces the pods. null removes the default of a StatefulSet that had rolling updates.
-  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  # The updater replaces the pods.
+  updateStrategy: {type: OnDelete}
   minReadySeconds: {{ $group.values.minReadySeconds }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   {{- $pods | nindent 2 }}

@@ -43,10 +43,9 @@ def findings(
             yield Finding(
                 f"the broker groups of the topic {topic} do not know each other",
                 "While one is down, the others accept its keys, which lose their order. The groups"
-                " cannot reach each other, or a node runs an older release",
+                " cannot reach each other",
                 f"no complete layout at {', '.join(unaware)}",
-                "Upgrade all nodes. This names any other cause: "
-                + command(f"spreadTopic -t {topic} -b {names}"),
+                "This names the cause: " + command(f"spreadTopic -t {topic} -b {names}"),
             )
 
 

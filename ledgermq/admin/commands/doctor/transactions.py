@@ -12,7 +12,7 @@ def findings(address: str, status: Mapping[str, str]) -> Iterator[Finding]:
     if messages := status.get(LateCommit.REFUSED.status_key):
         yield Finding(
             f"commits of transactions at {address} could not take effect",
-            "The transactions had ended without a delivery: their sender or an older mqproxy had"
+            "The transactions had ended without a delivery: their sender or Java's proxy had"
             " rolled them back, a check committed too late, or there was no room to reopen them",
             messages,
             "Send each message again if its database transaction has committed. The brokers' logs"

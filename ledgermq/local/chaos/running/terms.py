@@ -27,7 +27,7 @@ def noting_terms(settings: Settings, record: RunRecord) -> Iterator[None]:
                 is_last = ended.wait(_PAUSE_S)
                 for node in cluster.brokers:
                     status, now_ns = BrokerStatus(cluster.status(node)), time.monotonic_ns()
-                    for seen in status.leaders or ():
+                    for seen in status.leaders:
                         begun = LeaderSeen(now_ns - seen.first_age_ms * MS, seen.node)
                         record.terms[seen.term] = min(begun, record.terms.get(seen.term, begun))
 
