@@ -1,11 +1,13 @@
 """The warning of commands and `Admin` that a change of a topic reorders keys."""
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ledgermq import Admin
 from ledgermq.client.admin.reordering import QueueChange, moves_keys
+from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.registration import TopicConfig
 from tests.support import until
 
@@ -60,6 +62,19 @@ async def test_commands_and_admin_warn(groups, name_server, name_server_app, tmp
         await admin.create_topic("T", queues=8)
     assert WARNING in caplog.text
     assert not await warns("deleteTopic", "-c", CLUSTER, "-t", "T", then=None)
+
+
+async def test_a_route_that_lags_behind_the_brokers_causes_no_warning(
+    groups, name_server, name_server_app, monkeypatch
+):
+    table, where = name_server_app.server.table, ("-c", CLUSTER, "-t", "T", "-n", name_server)
+    await mqadmin("updateTopic", *where, "-w", "16")
+    await until(lambda: (route := table.route("T")) and len(route.queue_datas) == 2)
+    await groups[GROUP].send("T")
+    monkeypatch.setattr(Session, "route", AsyncMock(return_value=table.route("T")))
+    assert WARNING in (await mqadmin("updateTopic", *where, "-w", "8")).err
+    deleted = await mqadmin("deleteTopic", *where)
+    assert (deleted.code, deleted.err) == (0, "")
 
 
 async def test_permission_changes_at_the_groups_that_have_the_topic(
