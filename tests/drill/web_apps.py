@@ -90,25 +90,11 @@ def check_fastapi_of_the_guide(
     assert "Application shutdown complete" in capfd.readouterr().err
 
 
-def check_django(examples: Path, cluster: testing.SyncCluster) -> None:
-    """Run a release's example. Up to 0.6.0, it used SQLite and had no tests of its own."""
-    if (examples / "django_app" / "pytest.ini").exists():
-        with postgres() as server:
-            command, env = [sys.executable, "-m", "pytest"], os.environ | server.variables
-            subprocess.run(command, cwd=examples / "django_app", env=env, check=True, timeout=300)
-        return
-    _create_topic()
-    [port] = free_ports(1)
-    manage = examples / "django_app" / "manage.py"
-    subprocess.run([sys.executable, manage, "migrate", "--run-syncdb"], check=True, timeout=60)
-    forking = ("--preload", "--workers", 2, "--threads", 2, "--bind", f"127.0.0.1:{port}")
-    options = ("--pythonpath", manage.parent, "--no-control-socket")
-    with (
-        python("-m", "gunicorn", *forking, *options, "shop.wsgi") as server,
-        python(manage, "reserve_stock") as worker,
-    ):
-        check_shop(port, cluster)
-    assert (server.returncode, worker.returncode) == (0, 0)
+def check_django(examples: Path) -> None:
+    """Run the tests of a release's example."""
+    with postgres() as server:
+        command, env = [sys.executable, "-m", "pytest"], os.environ | server.variables
+        subprocess.run(command, cwd=examples / "django_app", env=env, check=True, timeout=300)
 
 
 def _create_topic() -> None:

@@ -16,8 +16,8 @@ from tests.interop.old_clients import ClientMissingError
 from tests.support import wait_until
 from tests.support.cluster import CLUSTER_NAME, ROOT, Cluster, ask
 from tests.support.masters import Masters
+from tests.support.users import JAVA_USER_KEYS, SHOP, USER_KEYS, get_user
 from tests.support.users import ROOT as SUPER
-from tests.support.users import SHOP, USER_KEYS, get_user
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
@@ -128,12 +128,7 @@ def test_users_work_through_a_killed_leader(tmp_path: Path) -> None:
 
 
 def test_move_copies_the_users_of_a_java_broker(tmp_path: Path) -> None:
-    providers = {
-        f"{kind}MetadataProvider": f"org.apache.rocketmq.auth.{kind}.provider."
-        f"Local{kind.title()}MetadataProvider"
-        for kind in ("authentication", "authorization")
-    }
-    conf = USER_KEYS | providers | {"brokerClusterName": CLUSTER_NAME}
+    conf = JAVA_USER_KEYS | {"brokerClusterName": CLUSTER_NAME}
     with (
         Masters(
             tmp_path / "java",

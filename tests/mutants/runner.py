@@ -10,8 +10,6 @@ from enum import Enum
 from pathlib import Path
 from queue import SimpleQueue
 
-from tests.support.releases import RELEASE_0_3_0, ReleaseLauncher
-
 from .catalogue import CatalogueError, Mutant
 from .tree import Failure, Tree
 
@@ -70,8 +68,6 @@ def run(mutants: list[Mutant], root: Path, tell: Callable[[Outcome], None]) -> l
     Raises:
         CatalogueError: a named test fails without any mutant.
     """
-    if any(mutant.is_run for mutant in mutants):
-        ReleaseLauncher(RELEASE_0_3_0)  # fills the cache, because the copies have no history
     with ExitStack() as opened:
         trees: SimpleQueue[Tree] = SimpleQueue()
         for _ in range(WORKERS):

@@ -26,6 +26,12 @@ USER_KEYS = {
     "initAuthenticationUser": '{"username":"root","password":"root-password"}',
     "innerClientAuthenticationCredentials": '{"accessKey":"nodes","secretKey":"nodes-password"}',
 }
+# Java's brokers also need the classes that store the users.
+JAVA_USER_KEYS = USER_KEYS | {
+    f"{kind}MetadataProvider": f"org.apache.rocketmq.auth.{kind}.provider."
+    f"Local{kind.title()}MetadataProvider"
+    for kind in ("authentication", "authorization")
+}
 
 
 def create_user(keys: Credentials, **fields: str) -> RemotingCommand:

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 from ledgermq.local.toxiproxy.api import Link
 from ledgermq.remoting.acl.credentials import Credentials
@@ -59,7 +60,7 @@ class Site:
         self.folder = folder
         self.servers = Cluster(folder / "names", brokers=0, name_servers=2)
         self.groups: dict[str, Cluster] = {}
-        self.launcher: PythonLauncher | None = None
+        self.launcher: Any = None
         self._added = 0
         (folder / "archive").mkdir()
         self._stack = ExitStack()

@@ -24,13 +24,12 @@ from tests.interop.traffic import CLIENTS, Traffic
 from tests.support import podman, wait_until
 from tests.support.cluster import ROOT
 from tests.support.deploys import of_java
+from tests.support.releases import RELEASES
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
 
 NAME_SERVER = "127.0.0.1:9876"
 SERVERS = ("namesrv", "n0", "n1", "n2", "proxy")
-# A release in which each broker has a network of its own.
-SEPARATE_NETWORKS = "8981730f"
 
 
 @pytest.fixture(scope="module")
@@ -146,10 +145,10 @@ def test_relay_and_the_sidecar_of_the_manual(engine):
     )
 
 
-def test_volumes_of_the_earlier_compose_file_keep_their_messages(engine):
+def test_volumes_of_the_released_compose_file_keep_their_messages(engine):
     file = engine.folder / "deploy/container/compose.yaml"
     current = file.read_text()
-    words = ["git", "show", f"{SEPARATE_NETWORKS}:deploy/container/compose.yaml"]
+    words = ["git", "show", f"{RELEASES[-1]}:deploy/container/compose.yaml"]
     file.write_bytes(subprocess.check_output(words, cwd=ROOT))
     engine.type(f"{COMPOSE} up --detach")
     route = f"{COMPOSE} exec namesrv mqadmin topicRoute -n localhost:9876 -t TBW102"

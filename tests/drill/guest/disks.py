@@ -9,8 +9,7 @@ from tests.interop.jvm import cache_folder, locked
 from tests.support import podman, releases
 from tests.support.podman import output
 
-# 0.6.0: its containers share the network of one of them, and its leader stops at once.
-OLD_RELEASE = "e1c334c2"
+# The image of the last release.
 OLD_IMAGE = "docker.io/library/ledgermq:old"
 SYSTEM_IMAGE = "localhost/guest"
 
@@ -41,10 +40,9 @@ def system():
 
 
 def build_old_image():
-    if podman.run("podman", "image", "exists", OLD_IMAGE).returncode:
-        with tempfile.TemporaryDirectory() as sources:
-            releases.extract(OLD_RELEASE, Path(sources))
-            podman.build(Path(sources), OLD_IMAGE)
+    with tempfile.TemporaryDirectory() as sources:
+        releases.extract(releases.RELEASES[-1], Path(sources))
+        podman.build(Path(sources), OLD_IMAGE)
 
 
 def with_images(path, *images):

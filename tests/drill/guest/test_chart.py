@@ -8,7 +8,6 @@ import pytest
 
 from tests.drill.containers.clients import fetch_clients
 from tests.drill.guest import SLOW_SENDS, needs
-from tests.drill.guest.disks import OLD_RELEASE
 from tests.drill.guest.machine import PATIENCE_S
 from tests.drill.guest.node import PROGRAMS, GuestPlane
 from tests.drill.kubernetes import CONTROL_PLANE
@@ -70,22 +69,12 @@ def replace(plane, pod):
         plane.kubectl("wait", f"--for={condition}", f"pod/{pod}", TIMEOUT)
 
 
-def upgrade_from_0_6_0(plane):
-    """The changelog's steps. A leader of 0.6.0 does not wait for its address, so none may stop."""
-    plane.upgrade(VALUES, "--set=updater.enabled=false")
-    follower = "broker-1" if leader(plane) == "broker-2" else "broker-2"
-    replace(plane, follower)
-    transfer = f"mqadmin transferLeader -b RaftNode00 -i n{follower[-1]}"
-    plane.kubectl("exec", follower, "--", *transfer.split())
-    plane.upgrade(VALUES)
-
-
 def test_upgrades_and_a_deleted_leader_refuse_no_connection(plane, tmp_path):
-    releases.extract(OLD_RELEASE, tmp_path, "deploy/helm")
+    releases.extract(releases.RELEASES[-1], tmp_path, "deploy/helm")
     plane.upgrade(VALUES, "--set=image.tag=old", chart=tmp_path / "deploy/helm/ledgermq")
     settle(plane)
     steps = {
-        "upgrade from 0.6.0": lambda: upgrade_from_0_6_0(plane),
+        "upgrade from the last release": lambda: plane.upgrade(VALUES),
         "upgrade": lambda: plane.upgrade(VALUES, "--set=broker.settings.fileReservedTime=168"),
         "deleted leader": lambda: replace(plane, leader(plane)),
     }

@@ -61,9 +61,9 @@ def restart_docker(guest, engine, *, is_reboot):
     print(time.strftime("%T"), f"all {count} containers are back")
 
 
-def test_volumes_of_0_6_0_through_restarts(guest, engine, tmp_path):
+def test_volumes_of_the_last_release_through_restarts(guest, engine, tmp_path):
     send = f"{COMPOSE} exec n0 mqadmin sendMessage -t Orders -p order-"
-    releases.extract(disks.OLD_RELEASE, tmp_path / "old", "deploy/container")
+    releases.extract(releases.RELEASES[-1], tmp_path / "old", "deploy/container")
     engine.type("docker tag ledgermq ledgermq:new; docker tag ledgermq:old ledgermq")
     engine.type(f"cd old; {COMPOSE} up --detach")
     for name in ("n0", "n1", "n2"):

@@ -2,13 +2,10 @@
 
 import json
 import os
-import re
 import ssl
 import subprocess
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPSConnection
-
-import pytest
 
 from tests.drill.kubernetes import CHART
 from tests.support import wait_until
@@ -126,17 +123,6 @@ class ControlPlane:
         """Install or upgrade the chart; return its notes."""
         words = ("upgrade", "--install", release, str(chart), "--values=-", *options)
         return self.output("helm", *words, stdin=json.dumps(values))
-
-    def upgrade_from_rolling_updates(self, *arguments, **options):
-        """Upgrade; with Helm 4, first run the command that its error names."""
-        if not self.is_helm_3():
-            with pytest.raises(AssertionError, match="restarts no pod: ") as refusal:
-                self.upgrade(*arguments, **options)
-            self.output("sh", "-c", re.search("kubectl .*}'", str(refusal.value))[0])
-        self.upgrade(*arguments, **options)
-
-    def is_helm_3(self):
-        return self.output("helm", "version", "--short").startswith("v3")
 
     def enforce(self, level):
         """Set the Pod Security level of the namespace."""

@@ -4,7 +4,6 @@ import itertools
 import json
 import re
 import ssl
-import subprocess
 import threading
 import urllib.request
 from contextlib import contextmanager
@@ -25,12 +24,9 @@ from tests.interop.grpc_clients import PYTHON, grpc_client
 from tests.interop.old_clients import python_package
 from tests.support import wait_until
 from tests.support.certificates import Authority
-from tests.support.cluster import ROOT
 
 pytestmark = needs(*CONTROL_PLANE)
 
-# Commits with manifests instead of the chart: a release, and the last one, with a group address.
-RELEASED, WITH_GROUP_ADDRESS = "b96b76e8", "dc3f2440"
 QUICK = {
     "broker": {"minReadySeconds": 0},
     "namesrv": {"minReadySeconds": 0, "readinessProbe": {"initialDelaySeconds": 5}},
@@ -385,44 +381,3 @@ def test_leader_creates_a_missing_endpoint_slice(plane, kubelet):
 def is_alive(kubelet, pod):
     container = kubelet.containers.get(pod)
     return container and not container.run("ledgermq", "ready", "--alive").returncode
-
-
-def apply_manifests(plane, commit, *, outside):
-    def file(name):
-        words = ["git", "show", f"{commit}:deploy/container/{name}"]
-        return subprocess.check_output(words, cwd=ROOT, text=True)
-
-    plane.kubectl("apply", "--filename=-", stdin=file("kubernetes.yaml"))
-    if outside:
-        plane.kubectl("patch", "statefulset", "broker", "-p", file("kubernetes-outside.yaml"))
-        patch = '{"spec": {"type": "NodePort", "ports": [{"port": 9876, "nodePort": 30876}]}}'
-        plane.kubectl("patch", "service", "ledgermq", "-p", patch)
-    plane.kubectl("patch", "statefulset", "broker", "-p", '{"spec": {"minReadySeconds": 0}}')
-
-
-@pytest.mark.parametrize(
-    ("commit", "outside"), [(RELEASED, False), (RELEASED, True), (WITH_GROUP_ADDRESS, False)]
-)
-def test_chart_takes_over_the_manifests_under_load(plane, commit, outside):
-    if outside:
-        plane.enforce("privileged")
-    apply_manifests(plane, commit, outside=outside)
-    with Kubelet(plane) as kubelet:
-        kubelet.wait_for_rollout()
-        mqadmin(kubelet, f"updateTopic -c RaftCluster -t {TOPIC}")
-        entry = {"nameserver": f"{MACHINES['machine-0']}:30876"} if outside else {}
-        orders = Orders(plane, **entry)
-        pods, volumes, services = map(plane.uids, ("pods", "pvc", "services"))
-        values = QUICK | {"proxy": {}, "outside": {"enabled": outside}}
-        force = [] if plane.is_helm_3() else ["--force-conflicts"]
-        with orders.sending():
-            plane.upgrade_from_rolling_updates(values, "--take-ownership", *force)
-            kubelet.wait_for_rollout()
-        plane.kubectl("delete", "configmap", "ledgermq")
-        assert not pods.items() & plane.uids("pods").items()
-        assert plane.uids("pvc") == volumes
-        assert plane.uids("services").items() >= services.items()
-        assert len(plane.endpoints("broker-leader")) == (0 if outside else 1)
-        orders.check()
-        brokers = mqadmin(kubelet, "clusterList")
-        assert sum(f"{ip}:10911" in brokers for ip in MACHINES.values()) == (3 if outside else 0)

@@ -91,8 +91,8 @@ def test_objects_fit_the_schemas_of_kubernetes(helm, render, values):
 
 @pytest.mark.parametrize(
     ("updater", "has_limits"),
-    [({}, True), (None, True), ({"resources": {"requests": {"memory": "1Gi"}}}, False)],
-    ids=["defaults", "values of 0.1.0", "own requests"],
+    [({}, True), ({"resources": {"requests": {"memory": "1Gi"}}}, False)],
+    ids=["defaults", "own requests"],
 )
 def test_updater_has_limits_for_a_namespace_with_a_quota(render, updater, has_limits):
     pod = pod_of(render({"updater": updater})["Deployment", "broker-updater"])

@@ -42,7 +42,7 @@ from .promises import Promises
 from .rules import Rules
 from .run_settings import RunSettings, has_retries
 from .story import Story
-from .tearing import Releases
+from .tearing import count_dropped_appends
 from .truth import Truth
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class Group:
             patches.enter_context(simulated_globals(self))
         for limit in drawn_limits(seed, settings):
             patches.enter_context(patch.object(*limit))
-        self.releases = Releases(self, patches)
+        count_dropped_appends(self, patches)
         # A separate random source: operations must not depend on the numbers that the world draws.
         self.rng = Random(seed ^ 0x6E656D65736973)
         self.story = Story()
@@ -87,7 +87,6 @@ class Group:
         self.members = self._make_members()
         witnesses = [m.witness for m in self.members.values()]
         self.rules = Rules(witnesses, self.truth, self._on_disk)
-        self.rules.may_tear = settings.mixed
         self.promises = Promises(self.truth)
         self.deliveries = Deliveries(self)
         self.confirmations = Confirmations(self)

@@ -72,7 +72,7 @@ class Locker:
             await asyncio.sleep(self._rng.uniform(0, 0.6))
 
     def _has_silent_leader(self, since_term: int) -> bool:
-        """Whether a leader has ended before it stored its term; it counts as an older release."""
+        """Whether a leader has ended before it stored its term, which voids the locks."""
         entries = [one for one in self._group.truth.entries if one.term >= since_term]
         stored = {one.term for one in entries if _TERM_ROW in one.record}
         first = since_term or min(stored, default=entries[-1].term)

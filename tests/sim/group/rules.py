@@ -38,7 +38,6 @@ class Rules:
         # A majority lost power under ASYNC_FLUSH: the log of the next leader counts as committed.
         self.void = False
         # Some members run a release that tears appends.
-        self.may_tear = False
         # Term and record of the entries that are not the last of their append.
         self._continued: set[tuple[int, bytes]] = set()
         self._on_disk = on_disk
@@ -53,9 +52,8 @@ class Rules:
         self._continued.update((term, record) for record in records[:-1])
 
     def is_open(self, written: Written) -> bool:
-        """Return whether a log that ends with this entry has a torn append, without an excuse."""
-        is_continued = written.rest > 0 or (written.term, written.record) in self._continued
-        return is_continued and not self.may_tear
+        """Return whether a log that ends with this entry has a torn append."""
+        return written.rest > 0 or (written.term, written.record) in self._continued
 
     def wrote(self, w: Witness, data: bytes) -> None:
         """Record entries that a member wrote to its log, synced or not."""
@@ -140,9 +138,6 @@ class Rules:
                 "counted_stays", f"{w.name} comes back with {end}, a commit counted {w.counted}"
             )
         w.counted = min(w.counted, end)
-        # An older leader pushes parts of appends, and cuts them.
-        while self.may_tear and w.claim > end and (last := w.held.at(w.claim)) and last.rest:
-            w.claim -= 1
         if end < w.claim and not excused:
             raise ViolationError(
                 "durable_stays", f"{w.name} comes back with {end}, {w.claim} was durable"

@@ -60,7 +60,6 @@ class RunSettings:
         signed: the brokers check users, and the clients sign their requests.
         lone_faults: after the recovery, the leader's disk fills up and an entry is damaged.
         limits: the seed draws the size limits, and nodes crash inside appends.
-        mixed: nodes alternate between this release and one that tears appends.
         timeouts: each process draws its election timeout.
     """
 
@@ -92,7 +91,6 @@ class RunSettings:
     moves: bool = False
     lone_faults: bool = False
     limits: bool = False
-    mixed: bool = False
     timeouts: bool = False
 
 
@@ -171,7 +169,6 @@ def settings_of(seed: int) -> RunSettings:
     settings = replace(settings, expiry=has_expiry(seed) and not settings.may_void)
     settings = replace(settings, limits=seed not in _BEFORE_LIMITS)
     if not has_clients(seed):
-        settings = replace(settings, mixed=settings.limits and seed % 5 < 2)
         settings = replace(settings, timeouts=settings.limits and seed % 7 == 3)
         grows = seed % 16 in (0x4, 0x8) and seed not in _EARLY
         replaces = seed % 8 == 2 and seed not in _EARLY

@@ -1,13 +1,11 @@
-"""Crashes inside the write of an append, and members whose release knows no whole appends."""
+"""Crashes inside the write of an append."""
 
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from ledgermq.dledger import server
 from ledgermq.dledger.store.entry_batch import EntryBatch
 from ledgermq.dledger.store.ledger import Ledger
 from tests.sim.world import MS, Loss
@@ -60,47 +58,16 @@ def tear_append(t: Trouble) -> bool:
     return bool(victims)
 
 
-class Releases:
-    """Lets members treat appends as 0.5.0 does: it marks none, splits them, and drops none.
+def count_dropped_appends(group: "Group", patches: ExitStack) -> None:
+    """Mark each open append that a member drops."""
+    real = Ledger.drop_open_append
 
-    Attributes:
-        old: the names of these members.
-    """
-
-    def __init__(self, group: "Group", patches: ExitStack) -> None:
-        self.old: set[str] = set()
-        self._group = group
-        self._rng = Random(group.seed ^ 0x72656C65)
-        for owner, name, method in (
-            (Ledger, "stage", self._stage),
-            (Ledger, "drop_open_append", self._drop),
-            (server, "whole_appends", self._fetch),
-        ):
-            real = partial(method, getattr(owner, name))
-            patches.enter_context(patch.object(owner, name, lambda *a, f=real, **k: f(*a, **k)))
-
-    def starts(self, member: "Member") -> None:
-        """Upgrade a member or roll it back, in half of its starts."""
-        if self._group.settings.mixed and self._rng.random() < 0.5:
-            self.old ^= {member.name}
-
-    def _is_old(self, ledger: Ledger) -> bool:
-        members = (self._group.members[name] for name in self.old)
-        return any(m.config.dledger_data_dir == ledger.data.folder for m in members)
-
-    def _stage(self, real: Any, ledger: Ledger, *args: Any, together: bool = False) -> int:
-        return real(ledger, *args, together=together and not self._is_old(ledger))
-
-    def _drop(self, real: Any, ledger: Ledger, kept: int, **how: bool) -> None:
+    def drop(ledger: Ledger, kept: int, **how: bool) -> None:
         end = ledger.end_index
-        if not self._is_old(ledger):
-            real(ledger, kept, **how)
+        real(ledger, kept, **how)
         if ledger.end_index < end:
-            self._group.marks[Mark.APPEND_DROPPED] += 1
+            group.marks[Mark.APPEND_DROPPED] += 1
             kind = "before an intact entry" if how.get("keeps_bytes") else "at the log's end"
-            self._group.operations[f"open appends dropped {kind}"] += 1
+            group.operations[f"open appends dropped {kind}"] += 1
 
-    def _fetch(self, real: Any, read: Any, *bounds: int) -> Any:
-        replicas = filter(None, (self._group.members[name].replica for name in self.old))
-        is_old = any(read.__self__ in (r.log.ledger, r.log.ledger.cache) for r in replicas)
-        return read(*bounds) if is_old else real(read, *bounds)
+    patches.enter_context(patch.object(Ledger, "drop_open_append", drop))

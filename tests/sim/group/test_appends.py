@@ -65,24 +65,6 @@ def test_followers_drop_the_append_in_which_they_died() -> None:
         assert (stored(calm, bodies), calm.group.marks[Mark.APPEND_DROPPED]) == (0, 2)
 
 
-def test_part_that_an_older_follower_has_kept_commits_nothing() -> None:
-    """Otherwise a member could cut its log to that part, die, and drop committed entries."""
-    with calm_group() as calm:
-        (old, other), truth = calm.followers, calm.group.truth
-        calm.group.releases.old.add(old.name)
-        other.end()
-        crash_in_append(old, 0.9, old.end)
-        bodies, end = send_batch(calm), truth.end
-        calm.wait(20 * MS)
-        old.start()
-        assert end < old.witness.held.end < end + 10
-        vars(old.machine.disk)["sync_us"] = lambda: 600 * MS  # it repeats its ack meanwhile
-        assert calm.group.world.run_until(lambda: old.witness.held.end == end + 10, 1 * S)
-        calm.send([b"may start steady replication"])
-        assert calm.group.world.run_until(lambda: truth.end > end, 3 * S)
-        assert stored(calm, bodies) == 10
-
-
 def test_append_that_fits_no_frame_is_stored_unmarked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(codec, "MAX_RECORD_BYTES", 20_000)
     with calm_group() as calm:

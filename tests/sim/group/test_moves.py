@@ -66,7 +66,7 @@ def test_all_nodes_move_in_turn(is_copy: bool) -> None:
 def test_leader_lists_its_own_move() -> None:
     with calm_group(grows=True) as calm:
         moved, log = calm.followers[0], calm.leader.replica.log
-        log.members.after_moves = lambda: None  # as in an older release
+        log.members.after_moves = lambda: None  # as if it had died before it listed the move
         move(calm, moved)
         assert not is_listed(calm)
         calm.leader.call(log.transfer, moved.id)

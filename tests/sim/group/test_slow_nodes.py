@@ -7,9 +7,7 @@ from typing import Any
 import pytest
 
 from ledgermq.broker.interfaces import AppendResult
-from ledgermq.broker.state import features
 from ledgermq.dledger.prober import Prober
-from ledgermq.dledger.rpc.probes import PROBES_WORD
 from tests.sim.world import MS, S
 
 from .calm import QUIET, Calm
@@ -212,11 +210,3 @@ def test_idle_group_measures_nothing(start: Start, monkeypatch: pytest.MonkeyPat
     assert not samples
     group.load(2)
     assert len({*samples}) == 3
-
-
-def test_older_members_get_no_probes(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    frames: list[object] = []
-    monkeypatch.setattr(features, "WORDS", tuple(w for w in features.WORDS if w != PROBES_WORD))
-    monkeypatch.setattr(Prober, "on_frame", lambda *args: frames.append(args))
-    assert start().load(1)
-    assert not frames

@@ -37,7 +37,7 @@ metadata:
 {{- end }}
 ---
 {{ include "ledgermq.disruptionBudget" $workload }}
-{{- if dig "enabled" true ($.Values.updater | default dict) }}
+{{- if $.Values.updater.enabled }}
 ---
 {{ include "ledgermq.updater" (list $workload $checksum) }}
 {{- end }}
