@@ -35,7 +35,7 @@ _SMALL = {
     "broker.delivery.pop.redelivery._MAX_BATCH": _COUNTS,
     "broker.delivery.transactions.transaction_ends._MAX_BATCH": _COUNTS,
     "broker.delivery.transactions.transaction_ends._MAX_BATCH_BYTES": _BYTES,
-    "broker.delivery.transactions._COPIED_AT_ONCE": _COUNTS,
+    "broker.delivery.transactions.transactions._COPIED_AT_ONCE": _COUNTS,
     "broker.delivery.pop.unread._MAX_MOVED": _COUNTS,
     "broker.gate.forward._MAX_HELD": _COUNTS,
     "broker.gate.forward._MAX_RELAYED": _COUNTS,
