@@ -1,4 +1,4 @@
-"""Runs a program of the operating system, such as `ps`, with a time limit."""
+"""Runs a program of the operating system, such as `openssl`, with a time limit."""
 
 import subprocess
 from pathlib import Path

@@ -44,8 +44,7 @@ class Shell:
         self.home = folder / "home"
         self.home.mkdir()
         self.proc = folder / "proc"
-        (self.proc / "self").mkdir(parents=True)
-        (self.proc / "self" / "cmdline").touch()
+        self.proc.mkdir()
         self.begun: list[int] = []
         self._terminals: list[int] = []
         # The guides use $ROCKETMQ_HOME without quotes, but the checkout's path may contain a space.

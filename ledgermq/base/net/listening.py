@@ -7,7 +7,6 @@ import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, Protocol
 
 from ledgermq.base.errors import CallerError
@@ -30,8 +29,7 @@ _CLOSING = (
     "port {} was the local port of a closed connection; the start waits until the system"
     " frees it, at most a minute. docs/deploy.md says how to reserve ports"
 )
-# In /proc/net/tcp: the state of a listener, and the inode of a socket that no process owns.
-_LISTENING, _NO_PROCESS = "0A", "0"
+_CLOSED_STATES = {"FIN_WAIT1", "FIN_WAIT2", "CLOSING", "LAST_ACK", "TIME_WAIT"}
 
 
 class Listener(Protocol):
@@ -144,17 +142,13 @@ def port_trouble(host: str, port: int) -> str:
 
 
 def is_closing(port: int) -> bool:
-    """Whether only closed connections occupy a port; always False except on Linux."""
-    held = False
-    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
-        with suppress(OSError):
-            for line in Path(table).read_text().splitlines()[1:]:
-                _, local, _, state, _, _, _, _, _, inode, *_ = line.split()
-                if int(local.rpartition(":")[2], 16) == port:
-                    held = True
-                    if inode != _NO_PROCESS or state == _LISTENING:
-                        return False
-    return held
+    """Whether only closed connections occupy a port; on macOS, only root can tell."""
+    import psutil  # noqa: PLC0415 (a server needs it only if a port is in use)
+
+    with suppress(psutil.Error, OSError):
+        held = [s for s in psutil.net_connections("tcp") if s.laddr and s.laddr.port == port]
+        return bool(held) and all(s.pid is None and s.status in _CLOSED_STATES for s in held)
+    return False
 
 
 def wait_for_closing_ports(

@@ -1,28 +1,28 @@
-"""Finds, starts and ends ledgermq's processes.
+"""Finds, starts and ends ledgermq's processes."""
 
-Uses /proc, or ps and lsof if there is none (macOS).
-"""
-
+import errno
 import logging
 import os
-import shutil
 import signal
 import subprocess
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
-from ledgermq.base.tools import output_of
+import psutil
+
 from ledgermq.local.errors import TrialError
 
 log = logging.getLogger(__name__)
 
-# Tests replace this folder.
-PROC = Path(os.environ.get("LEDGERMQ_PROC", "/proc"))
+T = TypeVar("T")
+
+# A folder with an entry for each pid that `pids_of` may find. Tests hide all others with it.
+PROC = os.environ.get("LEDGERMQ_PROC")
 STOP_TIMEOUT_S = 60.0
 _KILL_TIMEOUT_S = 5.0
 _PAUSE_S = 0.02
@@ -33,76 +33,52 @@ _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _children: dict[int, subprocess.Popen[bytes]] = {}
 
 
-def _has_proc() -> bool:
-    return os.access(PROC / "self" / "cmdline", os.R_OK)
-
-
-def _output(*words: str) -> str:
-    """Return what a tool of the system prints, "" if there is none."""
-    if not shutil.which(words[0]):
-        return ""
+def _ask(pid: int, question: Callable[[psutil.Process], T], otherwise: T) -> T:
+    """Return `otherwise` if the process has ended, or the system refuses the answer."""
     try:
-        return output_of(*words)
-    except TimeoutError as e:  # "" would mean that the process has ended
-        raise TrialError(f"{e}. Check the load of this machine, and repeat the command.") from e
-
-
-def _read(pid: int, name: str) -> str:
-    """Return a file of /proc, "" if the process has ended."""
-    try:
-        return os.fsdecode((PROC / str(pid) / name).read_bytes())
-    except OSError:
-        return ""
-
-
-def command_line(pid: int) -> str:
-    """Return the arguments, joined by blanks; "" for a zombie and a process that has ended."""
-    if _has_proc():
-        return _read(pid, "cmdline").rstrip("\0").replace("\0", " ")
-    state, _, words = _output("ps", "-ww", "-p", str(pid), "-o", "stat=", "-o", "args=").partition(
-        " "
-    )
-    return "" if state.startswith("Z") else words.strip()
+        return question(psutil.Process(pid))
+    except (psutil.Error, OSError):
+        return otherwise
 
 
 def words(pid: int) -> Sequence[str]:
-    """Return the command line word by word; without /proc, a path with blanks is several words."""
-    return (
-        _read(pid, "cmdline").rstrip("\0").split("\0") if _has_proc() else command_line(pid).split()
-    )
+    """Return the command line; it is empty for a zombie and a process that has ended."""
+    return _ask(pid, psutil.Process.cmdline, [])
 
 
-def folder(pid: int) -> Path:
-    """Return the process's working folder; without /proc, that of this program."""
-    return PROC / str(pid) / "cwd" if _has_proc() else Path()
+def command_line(pid: int) -> str:
+    """Return the `words`, joined by blanks."""
+    return " ".join(words(pid))
+
+
+def path_in(pid: int, name: str) -> Path:
+    """Return the file that a path means to the process.
+
+    Raises:
+        OSError: the path is relative, and the process's working folder cannot be read.
+    """
+    path = Path(_ask(pid, psutil.Process.cwd, ""), name)
+    if not path.is_absolute():
+        raise PermissionError(errno.EACCES, f"the working folder of pid {pid} is hidden", name)
+    return path
 
 
 def has_ended(pid: int) -> bool:
     """Whether the process has ended; a zombie has."""
     if child := _children.get(pid):
         return child.poll() is not None
-    if _has_proc():
-        # During exec a process has no command line for a moment, but it has a state.
-        return _read(pid, "stat").rpartition(") ")[2][:1] in {"", "Z", "X"}
-    return not command_line(pid)
+    return _ask(pid, psutil.Process.status, "") in {"", psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD}
 
 
 def is_paused(pid: int) -> bool:
     """Whether SIGSTOP has stopped the process."""
-    if _has_proc():
-        return _read(pid, "stat").rpartition(") ")[2][:1] == "T"
-    return _output("ps", "-p", str(pid), "-o", "stat=").startswith("T")
+    return _ask(pid, psutil.Process.status, "") == psutil.STATUS_STOPPED
 
 
 def _runs_python(pid: int) -> bool:
     """Whether the program is Python: a shell or an editor can have the same words as arguments."""
-    if not _has_proc():
-        program = _output("ps", "-p", str(pid), "-o", "comm=")
-    else:
-        try:
-            program = str((PROC / str(pid) / "exe").readlink())
-        except OSError:  # another user's process; its name is readable
-            program = _read(pid, "comm")
+    # Of another user's process, only the name is readable.
+    program = _ask(pid, psutil.Process.exe, "") or _ask(pid, psutil.Process.name, "")
     return Path(program).name.lower().startswith("python")
 
 
@@ -126,22 +102,12 @@ def is_command(pid: int, name: str) -> bool:
 
 def runs_in(pid: int, folder: Path) -> bool:
     """Whether the process's working folder is this one."""
-    if _has_proc():
-        try:
-            return (PROC / str(pid) / "cwd").readlink() == folder.resolve()
-        except OSError:
-            return False
-    # Compare inodes, because lsof escapes non-ASCII names.
-    fields = _output("lsof", "-a", "-p", str(pid), "-d", "cwd", "-F", "i").splitlines()
-    return f"i{folder.stat().st_ino}" in fields
+    return _ask(pid, psutil.Process.cwd, "") == str(folder.resolve())
 
 
 def pids_of(kind: str) -> list[int]:
     """Return all processes of a kind, "broker", "namesrv" or "proxy", however they were started."""
-    if _has_proc():
-        pids = [int(name) for name in os.listdir(PROC) if name.isdecimal()]  # noqa: PTH208
-    else:
-        pids = [int(word) for word in _output("ps", "-A", "-o", "pid=").split()]
+    pids = [int(entry.name) for entry in Path(PROC).glob("[0-9]*")] if PROC else psutil.pids()
     return sorted(
         pid for pid in pids if is_module(pid, f"ledgermq.{kind}") or is_command(pid, f"mq{kind}")
     )
@@ -149,18 +115,12 @@ def pids_of(kind: str) -> list[int]:
 
 def memory_mb(pid: int) -> int:
     """Return the resident memory, 0 for a process that has ended."""
-    if _has_proc():
-        lines = (line.split() for line in _read(pid, "status").splitlines())
-        return next((int(words[1]) // 1024 for words in lines if words[:1] == ["VmRSS:"]), 0)
-    return int(_output("ps", "-p", str(pid), "-o", "rss=") or 0) // 1024
+    return _ask(pid, lambda process: process.memory_info().rss >> 20, 0)
 
 
-def _processor_time(pid: int) -> str:
+def _processor_time(pid: int) -> int:
     """Return the processor time that the process has used, in whole seconds."""
-    if not _has_proc():
-        return _output("ps", "-p", str(pid), "-o", "time=")
-    fields = _read(pid, "stat").rpartition(") ")[2].split()
-    return str(sum(map(int, fields[11:13])) // 100)
+    return _ask(pid, lambda process: int(sum(process.cpu_times()[:2])), 0)
 
 
 @contextmanager

@@ -4,6 +4,7 @@ import logging
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -12,7 +13,8 @@ import pytest
 from ledgermq.local import shutdown
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
-from tests.unit.shell import sh
+from tests.support import wait_until
+from tests.support.fake_proc import replace_proc, show
 
 PYTHON = "/usr/bin/python3.11"
 BROKER = ["/x y/.venv/bin/python", "-P", "-m", "ledgermq.broker", "-c", "/s/broker-n0.conf"]
@@ -22,11 +24,7 @@ MakeProcess = Callable[..., int]
 @pytest.fixture
 def proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A folder that replaces /proc."""
-    folder = tmp_path / "proc"
-    (folder / "self").mkdir(parents=True)
-    (folder / "self" / "cmdline").touch()
-    monkeypatch.setattr(processes, "PROC", folder)
-    return folder
+    return replace_proc(tmp_path / "proc", monkeypatch)
 
 
 @pytest.fixture
@@ -37,12 +35,7 @@ def process(proc: Path) -> Iterator[MakeProcess]:
     def make(program: str, arguments: list[str]) -> int:
         child = subprocess.Popen(["sleep", "60"])
         started.append(child)
-        folder = proc / str(child.pid)
-        folder.mkdir()
-        (folder / "exe").symlink_to(program)
-        (folder / "cmdline").write_bytes("".join(f"{word}\0" for word in arguments).encode())
-        (folder / "status").write_text("Name:\tpython\nVmRSS:\t   43008 kB\n")
-        (folder / "stat").write_text("1 (py) x) S 1 1 1 0 -1 0 0 0 0 0 600 20 0")
+        show(proc, child.pid, program, arguments)
         return child.pid
 
     yield make
@@ -122,9 +115,8 @@ def test_finds_another_users_process(
     proc: Path, process: MakeProcess, name: str, ours: bool
 ) -> None:
     """The link to its program is not readable, but its name is."""
-    pid = process(PYTHON, BROKER)
+    pid = process(f"/usr/bin/{name}", BROKER)
     (proc / str(pid) / "exe").unlink()
-    (proc / str(pid) / "comm").write_text(f"{name}\n")
     assert processes.pids_of("broker") == ([pid] if ours else [])
 
 
@@ -146,7 +138,7 @@ def test_a_process_that_is_busy_stopping_is_not_killed(
 ) -> None:
     """Its processor time grows once, then the process hangs."""
     pid = process(PYTHON, BROKER)
-    worked = iter(["6", "7", "7"])
+    worked = iter([6, 7, 7])
     sent: list[int] = []
     monkeypatch.setattr(processes, "_processor_time", lambda _: next(worked))
     monkeypatch.setattr(processes, "wait_ended", lambda *_: False)
@@ -175,8 +167,8 @@ def test_a_process_during_exec_has_not_ended(proc: Path, process: MakeProcess) -
     """During exec a process briefly has no command line; a zombie never has one."""
     pid = process(PYTHON, [])
     assert not processes.has_ended(pid)
-    (proc / str(pid) / "stat").write_text("1 (py) Z 1 1")
-    assert processes.has_ended(pid)
+    show(proc, 1, PYTHON, [], state="Z")
+    assert processes.has_ended(1)
     assert processes.has_ended(99999999)
 
 
@@ -195,42 +187,30 @@ def test_an_interrupt_waits_until_the_pid_is_stored(tmp_path: Path) -> None:
     processes.kill_all({"sleep": pid})
 
 
-PS = """
-case "$*" in
-"-A -o pid=") printf ' 11\\n 12\\n 13\\n' ;;
-*"-p 11 -o stat="*) echo 'S+   /opt/Python -P -m ledgermq.broker -c /a b/n0.conf' ;;
-*"-p 12 -o stat="*) echo 'Z    (Python) -m ledgermq.broker -c /a b/n0.conf' ;;
-*"-p 13 -o stat="*) echo 'S    vim -m ledgermq.broker -c /a b/n0.conf' ;;
-*"-p 13 -o comm="*) echo /usr/bin/vim ;;
-*"-o comm="*) echo '/opt/my apps/Python.app/Contents/MacOS/Python' ;;
-*"-p 11 -o rss="*) echo ' 43008' ;;
-esac
-"""
+def test_a_relative_path_needs_the_working_folder(proc: Path) -> None:
+    folder = show(proc, 1, PYTHON, BROKER)
+    assert processes.path_in(1, "a.conf") == folder / "a.conf"
+    (proc / "1" / "cwd").unlink()
+    assert processes.path_in(1, "/s/a.conf") == Path("/s/a.conf")
+    with pytest.raises(PermissionError, match="working folder of pid 1"):
+        processes.path_in(1, "a.conf")
 
 
-@pytest.fixture
-def mac(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A machine without /proc; returns the folder of its programs."""
-    tools = tmp_path / "tools"
-    monkeypatch.setattr(processes, "PROC", tmp_path / "none")
-    monkeypatch.setenv("PATH", str(tools), prepend=os.pathsep)
-    return tools
+def test_real_processes_are_found_only_if_the_variable_lists_them(tmp_path: Path) -> None:
+    """The variable keeps the tests' mqshutdown away from the other servers of the machine."""
+    words = [sys.executable, "-c", "input()", "-m", "ledgermq.unused", "a b"]
+    finder = "from ledgermq.local.machine.processes import pids_of; print(pids_of('unused'))"
 
+    def found() -> str:
+        env = os.environ | {"LEDGERMQ_PROC": str(tmp_path)}
+        return subprocess.check_output([sys.executable, "-c", finder], env=env, text=True).strip()
 
-def test_uses_ps_without_proc(mac: Path) -> None:
-    sh.program(mac / "ps", PS)
-    assert processes.pids_of("broker") == [11]
-    assert processes.memory_mb(11) == 42
-    assert processes.is_module(11, "ledgermq.broker", Path("/a b/n0.conf"))
-    assert [processes.has_ended(pid) for pid in (11, 12, 14)] == [False, True, True]
-
-
-def test_finds_the_working_folder_without_proc(mac: Path, tmp_path: Path) -> None:
-    """A copied folder contains the pid file of another folder's broker."""
-    (tmp_path / "1m").mkdir()
-    (tmp_path / "2m").mkdir()
-    inode = (tmp_path / "1m").stat().st_ino
-    words = "-a -p 11 -d cwd -F i"
-    sh.program(mac / "lsof", f'[ "$*" = "{words}" ] && printf "p11\\nfcwd\\ni{inode}\\n"')
-    assert processes.runs_in(11, tmp_path / "1m")
-    assert not processes.runs_in(11, tmp_path / "2m")
+    with subprocess.Popen(words, stdin=subprocess.PIPE, cwd=tmp_path) as child:
+        wait_until(lambda: child.pid in processes.pids_of("unused"), what="the child")
+        assert found() == "[]"
+        (tmp_path / str(child.pid)).touch()
+        assert found() == f"[{child.pid}]"
+        assert processes.words(child.pid)[1:] == words[1:]
+        assert processes.runs_in(child.pid, tmp_path)
+        assert not processes.runs_in(child.pid, tmp_path.parent)
+        child.communicate(b"\n")

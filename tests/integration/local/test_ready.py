@@ -13,7 +13,7 @@ from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.local import cli
-from ledgermq.local.machine import processes, ready
+from ledgermq.local.machine import ready
 from ledgermq.proxy.http2.server import GrpcServer
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
@@ -23,27 +23,23 @@ from tests.integration.broker.group.test_growth import add, start_with
 from tests.support import until
 from tests.support.brokers import Brokers, start_name_server
 from tests.support.certificates import Authority
+from tests.support.fake_proc import replace_proc, show
 
 
 @pytest.fixture
 def proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A folder that replaces /proc."""
-    folder = tmp_path / "proc"
-    (folder / "self").mkdir(parents=True)
-    (folder / "self" / "cmdline").touch()
-    monkeypatch.setattr(processes, "PROC", folder)
-    return folder
+    return replace_proc(tmp_path / "proc", monkeypatch)
 
 
 def show_process(
     proc: Path, pid: int, program: str, port: int, text: str = "", **keys: str
 ) -> None:
     """Add a server whose configuration file is named by a relative path."""
-    (proc / str(pid) / "cwd").mkdir(parents=True)
-    (proc / str(pid) / "exe").symlink_to("/usr/bin/python3.11")
-    (proc / str(pid) / "cmdline").write_text(f"python\0/v/bin/{program}\0-c\0my own.conf\0")
+    words = ["python", f"/v/bin/{program}", "-c", "my own.conf"]
+    folder = show(proc, pid, "/usr/bin/python3.11", words)
     lines = [f"{key} = {value}\n" for key, value in {"listenPort": port, **keys}.items()]
-    (proc / str(pid) / "cwd" / "my own.conf").write_text(text or "".join(lines))
+    (folder / "my own.conf").write_text(text or "".join(lines))
 
 
 async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:

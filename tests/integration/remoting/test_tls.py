@@ -246,7 +246,7 @@ def no_authority(_: Authority, keys: Keys) -> None:
         (no_certificate, "{}/node.pem holds no certificate in PEM format"),
         (no_key, "{}/node.pem holds no private key in PEM format"),
         (wrong_password, "tls.server.keyPassword does not open {}/node.key"),
-        (old_cipher, "{}/old.key is encrypted with a cipher that OpenSSL 3 does not have"),
+        (old_cipher, "another one: openssl pkey -provider legacy -provider default -in {}/old.key"),
         (lambda _, keys: damaged(keys["tls.server.certPath"]), "{}/node.pem is damaged"),
         (lambda _, keys: damaged(keys["tls.server.keyPath"]), "{}/node.key is damaged"),
         (no_authority, "Set tls.server.trustCertPath to the file of the authority"),

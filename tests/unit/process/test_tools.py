@@ -8,22 +8,13 @@ import pytest
 from ledgermq.base import tools
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.tls.certificates import load_test_certificate
-from ledgermq.local import TrialError
-from ledgermq.local.machine import processes
-from ledgermq.process import port_users
 
 
 def test_a_tool_that_hangs_is_ended(tmp_path, monkeypatch):
-    for name in ("ps", "lsof", "openssl"):
-        (tmp_path / name).write_text("#!/bin/sh\nexec sleep 20\n")
-        (tmp_path / name).chmod(0o755)
+    (tmp_path / "openssl").write_text("#!/bin/sh\nexec sleep 20\n")
+    (tmp_path / "openssl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setattr(tools, "TOOL_S", 0.05)
-    monkeypatch.setattr(processes, "PROC", tmp_path)
-    assert port_users.pids_from_lsof(1) == []
-    assert port_users.command(-1) == "command unknown"
-    with pytest.raises(TrialError, match="ps has not ended"):
-        processes.has_ended(os.getpid())
     with pytest.raises(CallerError, match="openssl has not ended"):
         load_test_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
 

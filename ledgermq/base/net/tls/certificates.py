@@ -27,14 +27,6 @@ _WARNING: Final = timedelta(weeks=3)
 # Programs renew a shorter-lived certificate after 50 to 90 % of its lifetime.
 _LONG_LIVED: Final = timedelta(weeks=12)
 _BEGIN_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
-# Object identifiers of the ciphers that OpenSSL 3 has moved to its provider "legacy": those of
-# PKCS 5 and 12 that name a hash, too, then DES-CBC and RC2-CBC. They are at the start of a key.
-_OLD_CIPHER: Final = re.compile(
-    rb"\x2a\x86\x48\x86\xf7\x0d(?:\x01(?:\x05[\x01\x03\x04\x06\x0a\x0b]|\x0c\x01[\x01\x02\x05\x06])"
-    rb"|\x03\x02)|\x2b\x0e\x03\x02\x07"
-)
-_ALGORITHM_BYTES: Final = 120
-_OLD_DEK: Final = re.compile(rb"DEK-Info: (?:DES-CBC|RC2|RC4|IDEA|SEED|BF|CAST)")
 
 
 def trust_key(settings: TlsSettings, side: Side) -> str:
@@ -131,16 +123,12 @@ def _trouble(settings: TlsSettings, side: Side, error: ssl.SSLError) -> str:
             f"{settings.place(key_key)}: {private_key} holds no private key in PEM format. Name the"
             " file with -----BEGIN PRIVATE KEY-----"
         )
-    if ssl.OPENSSL_VERSION_INFO >= (3,) and _has_old_cipher(text):
-        return (
-            f"{settings.place(key_key)}: {private_key} is encrypted with a cipher that OpenSSL 3"
-            f" does not have. Write it with another one: openssl pkey -provider legacy -provider"
-            f" default -in {private_key} -aes256 -out {private_key}.new"
-        )
     if b"ENCRYPTED" in text:
         return (
             f"{settings.place(f'tls.{side}.keyPassword')} does not open {private_key}. Set the"
-            " password with which that file was written"
+            " password with which that file was written. If it is right, OpenSSL may lack the"
+            " file's cipher, such as RC4 or DES. Then write the key with another one: openssl pkey"
+            f" -provider legacy -provider default -in {private_key} -aes256 -out {private_key}.new"
         )
     return f"{settings.place(key_key)}: {private_key} is damaged. Copy it there again"
 
@@ -151,17 +139,6 @@ def _is_damaged(certificates: Path) -> bool:
     except ssl.SSLError:
         return True
     return False
-
-
-def _has_old_cipher(key_file: bytes) -> bool:
-    """Whether a private key is encrypted with DES, RC2 or RC4, for example by PBE-SHA1-RC4-128."""
-    if _OLD_DEK.search(key_file):
-        return True
-    body = key_file.partition(b"-----BEGIN ENCRYPTED PRIVATE KEY-----")[2].partition(b"-----")[0]
-    try:
-        return bool(_OLD_CIPHER.search(b64decode(body)[:_ALGORITHM_BYTES]))
-    except ValueError:
-        return False
 
 
 def load_authorities(context: ssl.SSLContext, settings: TlsSettings, side: Side) -> None:

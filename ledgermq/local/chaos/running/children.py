@@ -12,6 +12,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Self
 
+import psutil
+
 from ledgermq.local.chaos.results.record import CommandRecord, Printed
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
@@ -166,10 +168,8 @@ def _has_members(group: int) -> bool:
         os.killpg(group, 0)
     except (ProcessLookupError, PermissionError):
         return False
-    if not (processes.PROC / "self").exists():
-        return True
-    for name in filter(str.isdecimal, os.listdir(processes.PROC)):  # noqa: PTH208
+    for pid in psutil.pids():
         with suppress(ProcessLookupError, PermissionError):
-            if os.getpgid(int(name)) == group and not processes.has_ended(int(name)):
+            if os.getpgid(pid) == group and not processes.has_ended(pid):
                 return True
     return False
