@@ -7,6 +7,7 @@ import secrets
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.base.config.properties import decode, parse_all, rewrite
 from ledgermq.base.errors import CallerError
 
 VIEW, OPERATE = "view", "operate"
@@ -34,13 +35,13 @@ class Users:
         if len(password) < MIN_PASSWORD_CHARS:
             raise CallerError(f"the password is too short: use {MIN_PASSWORD_CHARS} characters")
         salt = secrets.token_hex(16)
-        lines = self._lines() | {name: f"{role}:{salt}:{_hash(password, salt)}"}
-        text = "".join(f"{user} = {line}\n" for user, line in sorted(lines.items()))
+        self._lines()  # refuses a file in another encoding
+        text = rewrite(self._text(), {name: f"{role}:{salt}:{_hash(password, salt)}"})
         try:
             self.path.parent.mkdir(parents=True, exist_ok=True)
             temporary = self.path.with_name(f"{self.path.name}.tmp")
             temporary.touch(mode=0o600)
-            temporary.write_text(text, "utf-8")
+            temporary.write_bytes(text.encode("utf-8", "surrogateescape"))
             temporary.replace(self.path)
         except OSError as e:
             raise CallerError(f"cannot write {self.path}: {e.strerror}. Name another file") from e
@@ -64,14 +65,16 @@ class Users:
         return bool(self._lines())
 
     def _lines(self) -> dict[str, str]:
+        found, _ = parse_all(self._text(), str(self.path))
+        return {user.key: user.value for user in found if user.value}
+
+    def _text(self) -> str:
         try:
-            lines = self.path.read_text("utf-8").splitlines()
+            return decode(self.path.read_bytes())
         except FileNotFoundError:
-            return {}
+            return ""
         except OSError as e:
             raise CallerError(f"cannot read {self.path}: {e.strerror}") from e
-        pairs = (line.partition("=") for line in lines if not line.lstrip().startswith("#"))
-        return {name.strip(): rest.strip() for name, sign, rest in pairs if sign}
 
 
 def _hash(password: str, salt: str) -> str:

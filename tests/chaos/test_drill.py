@@ -1,6 +1,5 @@
 """The guides' drill: kill the leader under load, lose nothing, continue, and restart it."""
 
-import shutil
 import subprocess
 import sys
 import time
@@ -52,8 +51,7 @@ def test_killed_leader(tmp_path: Path) -> None:
         with load_loop(cluster.name_server, tmp_path / "acked.jsonl") as load:
             load.wait_for_more(1000)
             leader = wait_until(cluster.leader, what="a leader")
-            if Path("/proc/net/tcp").exists() or shutil.which("lsof"):
-                assert f"pid {leader.pid} (" in users_of(leader.port)
+            assert f"pid {leader.pid} (" in users_of(leader.port)
             killed_ms = time.time_ns() // 1_000_000
             cluster.kill9(leader)
             load.wait_for_more(2000)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from ledgermq.base.config.properties import NOT_UTF8, check_utf8, decode
 from ledgermq.base.errors import CallerError, why_unreadable
 from ledgermq.base.flush import flush_to_disk, replace_durably
 
@@ -31,9 +32,17 @@ def parse_yaml(data: bytes, source: str) -> dict[str, Any]:
     """Parse the bytes of a file; `source` is its name in errors. Raises as `read_yaml`."""
     import yaml  # noqa: PLC0415 (slow, and few programs need it)
 
+    text = decode(data)
+    if "\0" in text:  # UTF-16, or damage: not even a comment of YAML may have it
+        check_utf8(text, source, text.count("\n", 0, text.index("\0")) + 1)
+    # PyYAML refuses other encodings in comments, too. So it gets a letter for each such byte.
+    readable, replaced = NOT_UTF8.subn("x", text)
     try:
+        for token in yaml.scan(readable, yaml.BaseLoader) if replaced else ():
+            start, end = token.start_mark, token.end_mark
+            check_utf8(text[start.index : end.index], source, start.line + 1)
         # Without types: a key such as 012345678 stays what it is.
-        found = yaml.load(data, yaml.BaseLoader)
+        found = yaml.load(readable, yaml.BaseLoader)
     except yaml.YAMLError as e:
         mark = getattr(e, "problem_mark", None)
         line = f":{mark.line + 1}" if mark else ""
