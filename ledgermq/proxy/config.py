@@ -13,7 +13,7 @@ from typing import Final
 
 from ledgermq.base.config import values as v
 from ledgermq.base.config.keys import key, keys_of
-from ledgermq.base.config.properties import DEFAULT, Property, check_utf8, parse_all
+from ledgermq.base.config.properties import DEFAULT, NOT_UTF8, Property, check_utf8, parse_all
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.addresses import (
     checked_address,
@@ -47,6 +47,10 @@ _TLS_NAMES: Final = {
 }
 # JSON may start with comments. With "#" it is invalid, but must not pass for a properties file.
 _JSON_START: Final = re.compile(r"(?:\s|(?://|#).*+)*+(?:\{|/\*)")
+# A comment, or else a quoted text or a single character.
+_JSON_PART: Final = re.compile(
+    r"""(?://|#).*|/\*(?s:.*?)\*/|(?P<value>(["'])(?:\\.|(?!\2).)*+\2?|.)"""
+)
 
 
 def check_mode(mode: str) -> None:
@@ -328,26 +332,24 @@ def parse(text: str, source: str) -> tuple[list[Property], list[str]]:
     Raises:
         CallerError: its JSON is malformed.
     """
-    is_json = _JSON_START.match(text) and "\0" not in text  # `parse_all` refuses UTF-16
+    is_json = _JSON_START.match(text)
     found, problems = (_parse_json(text, source), []) if is_json else parse_all(text, source)
     return [p._replace(key=_TLS_NAMES.get(p.key, p.key)) for p in found], problems
 
 
 def _parse_json(text: str, source: str) -> list[Property]:
     """Parse JSON as upstream's fastjson does: with comments, and keys in any case."""
+    for found in _JSON_PART.finditer(text):
+        if found["value"] and NOT_UTF8.search(found[0]):
+            check_utf8(found[0], source, _line(text, found.start()))
     try:
         values = fastjson.loads(text)
     except fastjson.FastJsonError as e:
         at = re.search(r"at character (\d+)", e.remark)
         line = _line(text, int(at[1]) if at else 0)
-        # In GBK, half of a character can be a backslash.
-        check_utf8(text.split("\n")[line - 1].partition("//")[0], source, line)
         raise CallerError(f"{source}:{line}: the file starts like JSON, but is {e.remark}") from e
     if not isinstance(values, dict) or not fastjson.size_within(values, fastjson.MAX_VALUES):
         raise CallerError(f"{source}: write one JSON object with the keys and their values")
-    for name, value in values.items():
-        setting = json.dumps({name: value}, ensure_ascii=False)
-        check_utf8(setting, source, _line(text, _position(text, name)))
     known = {_folded(name): name for name in (*ProxyConfig.known_keys(), *_TLS_NAMES, *INERT)}
     return [
         Property(
