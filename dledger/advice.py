@@ -12,8 +12,8 @@ def about_copy(node: LogServer) -> str:
         return ""
     return (
         f"no leader: the store of {core.self_id} is a copy, which may lack acknowledged"
-        f" messages, so the election needs all nodes. Start {away}. If that is not possible,"
-        " restart the node with the longest log once with mqbroker --bootstrap"
+        f" {core.names.entries}, so the election needs all nodes. Start {away}. If that is not"
+        f" possible, restart the node with the longest log once with {core.names.recover_start}"
     )
 
 
@@ -25,7 +25,7 @@ def about_releases(node: LogServer) -> str:
 
 def about_bootstrap(node: LogServer) -> str:
     """Return how to continue with this log after too many stores were lost."""
-    core, stranded = node.core, node.ledger.stranded
+    core, stranded, names = node.core, node.ledger.stranded, node.core.names
     if not core.needs_operator or node.members.is_outdated:
         return ""
     # A removed node is not in its own list.
@@ -36,24 +36,24 @@ def about_bootstrap(node: LogServer) -> str:
         rest = ". It lacks only its oldest log files, and continues with all the others"
     elif stranded and stranded.first.log_index <= node.ledger.marks.mark.index:
         rest = (
-            f". It refuses that without --set-aside, because the group would lose the entries"
+            f". It refuses that without {names.set_aside}, because the group would lose the entries"
             f" {stranded.first.log_index} to {stranded.last} behind the damage"
         )
     return (
         "no leader: too many nodes of this group have an empty or damaged store. Bring their"
         " disks back, and start a node whose removal was interrupted. If that is not possible,"
-        f" restart all nodes with dLegerPeers={configured(places).text}, and last"
-        f" {core.self_id}, which has the longest log, once with mqbroker --bootstrap{rest}"
+        f" restart all nodes with {configured(places).setting(names)}, and last"
+        f" {core.self_id}, which has the longest log, once with {names.recover_start}{rest}"
     )
 
 
 def about_peers(node: LogServer) -> str:
     """Return why the configuration names too few members."""
-    config, members = node.config, node.members
+    config, members, names = node.config, node.members, node.core.names
     if not is_no_majority(len(config.members), len(members.voters)):
         return ""
     return (
-        f"dLegerPeers of {config.raft.self_id} names {len(config.members)} of the group's"
+        f"{names.peers} of {config.raft.self_id} names {len(config.members)} of the group's"
         f" {len(members.voters)} members: after the loss of its disk, it could start a second"
-        f" group. Write dLegerPeers={members.newest.text} into its file, and restart it"
+        f" group. Write {members.newest.setting(names)} into its {names.program}, and restart it"
     )

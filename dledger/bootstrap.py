@@ -1,4 +1,4 @@
-"""`mqbroker --bootstrap`: the group continues with this node's log, unless another one is longer.
+"""A bootstrap: the group continues with this node's log, unless another one is longer.
 
 Each node reports the end of its log in its reply to a HELLO; see `rpc/report.py`.
 """
@@ -34,7 +34,7 @@ class LogComparison:
     ) -> None:
         """`skipped_to` is this log's first entry, if the files before it are missing."""
         self._core, self._step, self._stop = core, step, stop
-        self._skipped_to = skipped_to
+        self._skipped_to, self._names = skipped_to, core.names
         self.is_refused = False
         # Why each node forbids the bootstrap, with its log's end for their order.
         self._objections: dict[NodeId, tuple[int, int, str]] = {}
@@ -54,7 +54,7 @@ class LogComparison:
         if (end.term, end.index) <= (own.term, own.index) and not has_older:
             return
         if end.has_bootstrap:
-            log.warning("%s has --bootstrap too, and a longer log: it may lead", node)
+            log.warning("%s has %s too, and a longer log: it may lead", node, self._names.recover)
             self._gives_way = True
         elif end.term >= own.term + FAR_TERMS and self._core.is_copy:
             log.warning("%s has been bootstrapped already: this copy joins it", node)
@@ -64,8 +64,8 @@ class LogComparison:
             if has_older:
                 what = "old log files that this node lacks"
             reason = (
-                f"{node} has {what}. Start this node without --bootstrap. If no leader is"
-                f" elected, restart {peer} with it"
+                f"{node} has {what}. Start this node without {self._names.recover}. If no leader"
+                f" is elected, restart {peer} with it"
             )
             self._objections[peer] = (end.term, end.index, reason)
         if self._is_decided:
@@ -80,20 +80,20 @@ class LogComparison:
         Raises:
             CallerError: one of them has, or may have, a longer log.
         """
-        self._is_decided = True
+        self._is_decided, names = True, self._names
         if self._objections:
             self.is_refused = True
             *_, reason = max(self._objections.values())
             raise CallerError(
-                f"--bootstrap is refused: {reason}. To lose the messages that only the other node"
-                " has, add --force, and start that node with another storePathRootDir"
+                f"{names.recover} is refused: {reason}. To lose the {names.entries} that only the"
+                f" other node has, {names.force}, and start that node with another {names.folder}"
             )
         if missing := ", ".join(sorted({*members} - self._compared)):
             if self._core.last_index == NONE and not self._gives_way:
                 raise CallerError(
-                    f"--bootstrap is refused: this node's log is empty, and {missing} cannot be"
-                    " reached. Start the node with the longest log with --bootstrap. To start a"
-                    " new, empty group, add --force"
+                    f"{names.recover} is refused: this node's log is empty, and {missing} cannot be"
+                    f" reached. Start the node with the longest log with {names.recover}. To start"
+                    f" a new, empty group, {names.force}"
                 )
-            log.warning("--bootstrap: messages that only %s has are lost", missing)
+            log.warning("%s: %s that only %s has are lost", names.recover, names.entries, missing)
         self._step(Bootstrap(is_allowed=not self._gives_way))

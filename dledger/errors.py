@@ -5,12 +5,7 @@ from typing import Final
 
 from ledgermq.base.errors import CallerError, LedgerMQError, StorageError
 
-# The next step for a node that cannot use its store. It never asks to remove one.
-REFILL: Final = (
-    "Keep this store, because it may have the only copy of acknowledged messages. If the other"
-    " nodes have a leader and all messages, start this node with another storePathRootDir, and the"
-    " leader fills it"
-)
+from .names import Names
 
 
 class InvariantError(StorageError):
@@ -40,12 +35,12 @@ class FencedError(CallerError):
         store_id: id of that store.
     """
 
-    def __init__(self, folder: object, store_id: str) -> None:
+    def __init__(self, folder: object, store_id: str, names: Names) -> None:
         super().__init__(
             f"the store in {folder} is fenced: its group has replaced it. Keep it, because it may"
-            " have the only copy of acknowledged messages; mqadmin fencedMessages lists them. If"
-            " the group still needs this node, start it with another storePathRootDir. If this is"
-            " the right store after all, see mqadmin unfenceStore"
+            f" have the only copy of acknowledged {names.entries}{names.list_fenced}. If the group"
+            f" still needs this node, start it with another {names.folder}. If this is the right"
+            f" store after all, {names.unfence}"
         )
         self.store_id = store_id
 
@@ -82,7 +77,6 @@ class HandshakeError(LedgerMQError):
 
 
 __all__ = [
-    "REFILL",
     "CallerError",
     "DamagedError",
     "DiskFullError",

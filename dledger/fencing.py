@@ -62,8 +62,9 @@ class Fencing:
             return
         self._once.warning(
             "%s reports that a copy has replaced this store, but this node's group has gone on"
-            " working. The store is not fenced. See mqadmin doctor",
+            " working. The store is not fenced. %s",
             source,
+            self._core.names.find_two_groups,
             key=source,
         )
 
@@ -102,8 +103,7 @@ class Fencing:
             self._stop(
                 CallerError(
                     f"this store is a copy, and {source} reports that its original still runs. To"
-                    " move the store, stop the original first. For a staging copy, see mqadmin help"
-                    " restoreStore"
+                    f" move the store, stop the original first{self._core.names.staging}"
                 )
             )
 

@@ -1,9 +1,11 @@
 """Basic types of the Raft log, and the configuration that all members of a group share."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple, NewType
+
+from .names import NODE_NAMES, Names
 
 NodeId = NewType("NodeId", str)
 
@@ -117,6 +119,7 @@ class RaftConfig:
     list_index: int = NONE
     # Whether a leader that is slower than the others gives leadership up.
     moves_slow_leader: bool = True
+    names: Names = field(default=NODE_NAMES, compare=False, repr=False)
 
     @property
     def quorum(self) -> int:

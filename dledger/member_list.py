@@ -14,6 +14,7 @@ from ledgermq.base.net.addresses import join_address
 from ledgermq.base.replaced_stores import Move, Record, StoreAt, merged, moves_in, stores_in
 
 from .ids import NONE, Binding, NodeId, Standing
+from .names import Names
 
 
 class Member(NamedTuple):
@@ -93,6 +94,11 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     def text(self) -> str:
         """The members in the format of dLegerPeers."""
         return ";".join(f"{i}-{join_address(*m[:2])}" for i, m in sorted(self.members.items()))
+
+    def setting(self, names: Names) -> str:
+        """Return how an operator configures these members."""
+        addresses = {str(i): join_address(*m[:2]) for i, m in sorted(self.members.items())}
+        return f"{names.peers}={names.peers_value(addresses)}"
 
     def encode(self) -> str:
         """Encode the list for the HELLO between members."""

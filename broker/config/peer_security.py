@@ -6,6 +6,7 @@ from ledgermq.base.net.tls.shared_secret import SharedSecret
 from ledgermq.dledger.rpc.security import PeerSecurity
 
 from .fields import BrokerConfig
+from .log_names import BROKER_NAMES
 
 
 def peer_security(config: BrokerConfig) -> PeerSecurity:
@@ -30,4 +31,5 @@ def peer_security(config: BrokerConfig) -> PeerSecurity:
         secret=SharedSecret(path) if path else None,
         needs_certificate=needs_certificate,
         is_enforced=is_enforced,
+        names=BROKER_NAMES,
     )

@@ -8,13 +8,14 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.listening import Listener, listen, stop_listening
 from ledgermq.base.net.tls.gate import TlsGate
 from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.rpc.security import (
-    NO_SECRET,
-    OTHER_SECRET,
     PeerSecurity,
     StrangerError,
     names_host,
+    no_secret,
+    other_secret,
 )
 
 from .greeting import GREETING, greet_slave
@@ -117,10 +118,10 @@ class SlaveServer:
             raise StrangerError(reason)
         async with asyncio.timeout(SILENCE_S):
             first = await reader.readexactly(POSITION_BYTES)
-            problem = NO_SECRET if security.secret else ""
+            problem = no_secret(BROKER_NAMES) if security.secret else ""
             if security.secret and first == GREETING:
                 is_proven = await greet_slave(reader, writer, security.secret)
-                problem = "" if is_proven else OTHER_SECRET
+                problem = "" if is_proven else other_secret(BROKER_NAMES)
                 first = await reader.readexactly(POSITION_BYTES)
         host = writer.get_extra_info("peername")[0]
         encrypted = writer.get_extra_info("ssl_object")

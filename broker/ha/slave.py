@@ -12,9 +12,10 @@ from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.dial import dial
 from ledgermq.base.tasks import cancel_all
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.log.record_head import START
 from ledgermq.broker.standalone.engine import StandaloneEngine
-from ledgermq.dledger.rpc.security import NO_SECRET, OTHER_SECRET, PeerSecurity
+from ledgermq.dledger.rpc.security import PeerSecurity, no_secret, other_secret
 from ledgermq.remoting.bodies.route import PEER_SECRET, KVTable
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -187,9 +188,9 @@ class Follower:
                 raise ReplicationError("it demands a secret. Set peerSecretFile at this slave")
             return
         if master_mode is None:
-            self._security.object_to("the master", NO_SECRET)
+            self._security.object_to("the master", no_secret(BROKER_NAMES))
         elif not await greet_master(reader, writer, secret):
-            self._security.object_to("the master", OTHER_SECRET)
+            self._security.object_to("the master", other_secret(BROKER_NAMES))
 
     async def _copy(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, incoming: IncomingLog

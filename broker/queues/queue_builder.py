@@ -1,8 +1,8 @@
 """Adds the units of committed records to the consume queues."""
 
 from ledgermq.base.errors import StorageError
+from ledgermq.broker.config.log_names import REFILL
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.dledger.errors import REFILL
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import RecordPeek
 from ledgermq.remoting.names import INTERNAL_TOPIC

@@ -13,11 +13,11 @@ from typing import Final
 import msgspec
 
 from ledgermq.base.errors import StorageError
+from ledgermq.broker.config.log_names import REFILL
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES
 from ledgermq.broker.queues.queue_table import QueueRow
 from ledgermq.broker.state.metadata_format import encode_array
 from ledgermq.broker.state.parts.base import slices
-from ledgermq.dledger.errors import REFILL
 
 SNAPSHOT_VERSION: Final = 2
 _KNOWN_VERSIONS = (1, SNAPSHOT_VERSION)

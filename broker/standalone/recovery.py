@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ledgermq.base import clock
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.log.record_head import HEAD_BYTES, size_of, store_time_ms
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.store.segments import Segments
@@ -95,7 +96,9 @@ def open_commit_log(
     """
     # A loss of power can shorten a file that was not synced yet.
     repair_size = checkpoint.segment_bytes == segment_bytes
-    segments = Segments(folder, segment_bytes, repair_size=repair_size, disk=disk or OsDisk())
+    segments = Segments(
+        folder, segment_bytes, repair_size=repair_size, disk=disk or OsDisk(), names=BROKER_NAMES
+    )
     try:
         opened = _Recovery(
             segments, checkpoint, mono_ms, clean=not was_aborted, lost_power=lost_power

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ledgermq.dledger.errors import REFILL
+from ledgermq.broker.config.log_names import REFILL
 
 from .archive_state import ArchiveOp
 from .parts.archive import ArchivePart, ExpiryPart

@@ -17,6 +17,7 @@ from typing import Final
 from ledgermq.base.flush import flush_to_disk
 from ledgermq.broker.config.access import protect_passwords
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.lost_log import mark_as_restored
 from ledgermq.broker.standalone.checkpoint import Checkpoint, Mark, StoreTimes
 from ledgermq.broker.standalone.recovery import open_commit_log
@@ -139,7 +140,7 @@ def restore(
 def _refuse_old_members(config: BrokerConfig) -> None:
     """Remove a restored store again if its members do not fit the configuration."""
     folder, data = config.dledger_dir, config.dledger_data_dir
-    ledger = open_ledger(folder, config.mapped_file_size_commit_log, data)
+    ledger = open_ledger(folder, config.mapped_file_size_commit_log, data, names=BROKER_NAMES)
     try:
         saved = last_voters(ledger, SnapshotStore(folder / "snapshot").newest)
     finally:
@@ -313,7 +314,9 @@ def _check(places: dict[str, Path], segment_bytes: int) -> None:
 
 def _check_entries(folder: Path, data: Path, segment_bytes: int) -> None:
     newest = SnapshotStore(folder / "snapshot").index
-    ledger = open_ledger(folder, segment_bytes, data, verify_from=0, snapshot_index=newest)
+    ledger = open_ledger(
+        folder, segment_bytes, data, verify_from=0, snapshot_index=newest, names=BROKER_NAMES
+    )
     mark = ledger.marks.mark
     if ledger.damage is not None and ledger.end_index < mark.index:
         ledger.abandon()

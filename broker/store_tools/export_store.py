@@ -17,6 +17,7 @@ from typing import Final
 from ledgermq.base.checksum import crc32
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.broker.queues.consume_queue import unpack_units
@@ -120,7 +121,9 @@ def _convert(config: BrokerConfig, copy: Path, report: Report) -> None:
     report("converting the log")
     snapshot = SnapshotStore(copy / "snapshot").newest
     index = snapshot.index if snapshot is not None else NONE
-    ledger = open_ledger(copy, config.mapped_file_size_commit_log, snapshot_index=index)
+    ledger = open_ledger(
+        copy, config.mapped_file_size_commit_log, snapshot_index=index, names=BROKER_NAMES
+    )
     try:
         log = NodeLog(ledger, snapshot)
         waiting = Waiting(log)

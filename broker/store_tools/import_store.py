@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.lost_log import mark_as_restored
 from ledgermq.broker.queues.queue_snapshot import encode_head, encode_queues
 from ledgermq.broker.state.metadata import Metadata
@@ -99,7 +100,9 @@ async def _fill(config: BrokerConfig, java: JavaStore, report: Report) -> None:
     for _, topic in tables.topics:
         if topic.is_lite:
             report(f"{topic.topic_name} is a lite topic: its names start at their first messages")
-    ledger = open_ledger(target, config.mapped_file_size_commit_log, config.dledger_data_dir)
+    ledger = open_ledger(
+        target, config.mapped_file_size_commit_log, config.dledger_data_dir, names=BROKER_NAMES
+    )
     try:
         async with LogCopy(config, ledger, tables.topics) as copy:
             for n, path in enumerate(java.log.files, 1):
@@ -134,6 +137,7 @@ def _become_member(config: BrokerConfig, java: JavaStore, last: int) -> None:
         group=config.dleger_group,
         self_id=config.dleger_self_id,
         segment_bytes=config.mapped_file_size_commit_log,
+        names=BROKER_NAMES,
     )
     end, standing, reason = store.ledger.end_index, store.standing, store.standing_reason
     store.close(commit=last)

@@ -25,7 +25,6 @@ from .forwarding import Forwarder
 from .leadership import Leadership
 from .settings import claim_folder
 from .values import StateMachine, Status
-from .wording import reworded
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +38,6 @@ class Replica:
         failure: why the node has stopped by itself.
         ended: set when it has stopped or was closed.
         tasks: its background work, which `close` cancels.
-        on_closed: is called when the store is closed.
     """
 
     def __init__(
@@ -51,7 +49,6 @@ class Replica:
         self.failure: Exception | None = None
         self.ended = asyncio.Event()
         self.tasks = Tasks()
-        self.on_closed: Callable[[], None] = lambda: None
         self._closing: asyncio.Task[None] | None = None
         self.server = server = LogServer(config, self._callbacks(), host)
         self.calls = Forwarder(server, self._explain)
@@ -148,7 +145,6 @@ class Replica:
         """Start to close the node, once; return the task that does it."""
         if self._closing is None:
             self._closing = self.loop.create_task(self._close())
-            self._closing.add_done_callback(lambda _: self.on_closed())
         return self._closing
 
     async def _close(self) -> None:
@@ -193,11 +189,11 @@ class Replica:
         try:
             while waiting := self._changer.step(change):
                 if self.loop.time() >= end_s:
-                    raise Unavailable(f"the change of members has timed out: {reworded(waiting)}")
+                    raise Unavailable(f"the change of members has timed out: {waiting}")
                 await asyncio.sleep(_TICK_S)
                 self.leadership.check_leader()
         except PeerError as e:
-            raise UsageError(reworded(e.remark)) from None
+            raise UsageError(e.remark) from None
         except (NodeStopped, Unavailable) as e:
             if server.members.newest == first:
                 raise
@@ -238,7 +234,7 @@ class Replica:
             self._compactor.problem,
             advice.about_peers(server),
         ]
-        return tuple(reworded(text) for text in found if text)
+        return tuple(text for text in found if text)
 
     def _explain(self) -> str:
         slow = f"the leader {self.server.core.leader} is slow, or lacks a majority with free disks"
@@ -250,5 +246,5 @@ def described(error: Exception) -> tuple[str, BaseException | None]:
     if isinstance(error, NodeStopped):
         return str(error), error.__cause__
     if isinstance(error, LedgerMQError):
-        return reworded(str(error)), None
+        return str(error), None
     return repr(error), error

@@ -19,18 +19,16 @@ from ledgermq.dledger.config import ServerConfig
 from ledgermq.dledger.disk import Disk, ensure_folder
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId, RaftConfig, Timing
+from ledgermq.dledger.names import NODE_GROUP, NODE_NAMES
 from ledgermq.dledger.rpc.security import NO_DEMANDS, PeerSecurity
 from ledgermq.dledger.store.segments import translated_errors
 
 from .errors import UsageError
 from .records import too_new
 from .values import Tls
-from .wording import reworded
 
 MIN_FILE_BYTES, MAX_FILE_BYTES = 64 << 10, 1 << 30
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
-# No broker's group has this name, so brokers and these nodes refuse each other.
-_GROUP = "ledgermq.dledger.Node"
 # An empty file whose name has the version of the store.
 _MARK = "node-1"
 _ANY_MARK = re.compile(r"node-\d+")
@@ -90,10 +88,10 @@ def peer_security(secret_file: str | PathLike[str] | None, tls: Tls | None) -> P
             return PeerSecurity(secret=secret)
         files = {"certPath": tls.cert_file, "keyPath": tls.key_file, "trustCertPath": tls.ca_file}
         values = {f"tls.server.{key}": fspath(Path(at).absolute()) for key, at in files.items()}
-        keys = TlsSettings(values | {"tls.server.mode": "enforcing"})
+        keys = TlsSettings(values | {"tls.server.mode": "enforcing"}, NODE_NAMES.tls)
         server, client = server_tls(keys, client_auth="require"), client_tls(keys, checks_host=True)
     except CallerError as e:
-        raise UsageError(reworded(str(e))) from None
+        raise UsageError(str(e)) from None
     return PeerSecurity(server, client, secret, needs_certificate=True)
 
 
@@ -133,7 +131,7 @@ def server_config(
     return ServerConfig(
         # The jobs of a leader make it slower than the others, and would move with it.
         raft=RaftConfig(NodeId(name), tuple(sorted(places)), timing, moves_slow_leader=False),
-        group=_GROUP,
+        group=NODE_GROUP,
         members=places,
         folder=Path(folder).absolute(),
         data_folder=None,

@@ -3,7 +3,7 @@
 Source: the Raft paper 5.3; refusals name the conflicting term, as in its last paragraphs.
 """
 
-from ledgermq.dledger.errors import REFILL, InvariantError
+from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import NONE, NodeId, Standing
 
 from . import admission, candidate, identity
@@ -13,10 +13,12 @@ from .log_view import LogView
 from .messages import Admit, Heartbeat, HeartbeatReply, InstallSnapshot, Push, PushReply, TimeoutNow
 from .state import RaftState
 
-_GIVEN_UP = (
-    ". The group has continued without entries that this node has, for example after --bootstrap or"
-    f" a restore. {REFILL}"
-)
+
+def _given_up(s: RaftState) -> str:
+    return (
+        ". The group has continued without entries that this node has, for example after"
+        f" {s.config.names.recover} or a restore. {s.config.names.refill}"
+    )
 
 
 def _hear_leader(s: RaftState, sender: NodeId) -> None:
@@ -119,7 +121,7 @@ def _accept(s: RaftState, m: Push, first: int) -> None:
         if first <= s.commit:
             raise InvariantError(
                 f"leader {m.sender} of term {m.term} would cut index {first},"
-                f" which is committed here (commit {s.commit}){_GIVEN_UP}"
+                f" which is committed here (commit {s.commit}){_given_up(s)}"
             )
         truncate_from = first
         s.log.truncate(first)
@@ -205,7 +207,7 @@ def wants_snapshot(s: RaftState, m: InstallSnapshot) -> bool:
     if m.base_index <= s.commit:
         raise InvariantError(
             f"leader {m.sender} of term {m.term} says that entry {m.base_index} is of term"
-            f" {m.base_term}; it is committed here with another (commit {s.commit}){_GIVEN_UP}"
+            f" {m.base_term}; it is committed here with another (commit {s.commit}){_given_up(s)}"
         )
     return True
 

@@ -13,6 +13,7 @@ from ledgermq.base.net.listening import EVERY_ADDRESS, Listener, listen, stop_li
 from ledgermq.base.net.tls.gate import TlsGate
 from ledgermq.dledger import forks
 from ledgermq.dledger.ids import NodeId
+from ledgermq.dledger.names import NODE_GROUP, NODE_NAMES, Names
 
 from . import codec
 from .codec import Channel, Frame, Hello, Kind, Refusal
@@ -20,11 +21,11 @@ from .greetings import announced
 from .link import HANDSHAKE_S, MAX_HELLO_BYTES, MAX_REASON_CHARS
 from .security import (
     NO_DEMANDS,
-    NO_SECRET,
-    OTHER_SECRET,
     Greeting,
     PeerSecurity,
     StrangerError,
+    no_secret,
+    other_secret,
 )
 from .wire import Wire
 
@@ -114,7 +115,7 @@ class LinkServer:
             self._log_problem(wire, problem)
             self._drop(wire)
 
-        wire = Wire(on_frame, on_lost, MAX_HELLO_BYTES)
+        wire = Wire(on_frame, on_lost, MAX_HELLO_BYTES, self._security.names)
         timeout = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._give_up, wire)
         self._wires[wire] = None
         self._unidentified[wire] = None
@@ -133,12 +134,12 @@ class LinkServer:
         """Reply to HELLO or PROOF; return the peer, or None if it is refused or must prove more."""
         greeting = self._greetings.pop(wire, None)
         if greeting is not None:
-            hello, problem = greeting.hello, "" if greeting.accepts(frame) else OTHER_SECRET
+            hello, problem = greeting.hello, None if greeting.accepts(frame) else other_secret
         elif frame.kind is not Kind.HELLO:
             raise FrameError(f"the first frame is {frame.kind.name}, not HELLO")
         else:
             hello = codec.hello_of(frame)
-            problem = NO_SECRET if self._security.secret else ""
+            problem = no_secret if self._security.secret else None
             if self._security.secret and announced(hello).has_nonce:
                 greeting = self._greetings[wire] = Greeting(self._security.secret, hello)
                 wire.send(greeting.challenge())
@@ -169,13 +170,17 @@ class LinkServer:
         wire.send(codec.encode_hello(Kind.WELCOME, welcome, payload))
         return NodeId(hello.sender)
 
-    def _refusal(self, wire: Wire, hello: Hello, problem: str) -> Refusal | None:
+    def _refusal(
+        self, wire: Wire, hello: Hello, problem: Callable[[Names], str] | None
+    ) -> Refusal | None:
         """Return why a node is refused, or None; StrangerError if it has not proved who it is."""
         server = self._security.server
-        if server and wire.transport and (reason := server.refusal(wire.transport)):
+        # A `Node` can reach a broker by mistake.
+        names = NODE_NAMES if hello.group == NODE_GROUP else self._security.names
+        if server and wire.transport and (reason := server.refusal(wire.transport, names.tls)):
             raise StrangerError(reason)
         if problem:
-            self._security.object_to(hello.sender, problem)
+            self._security.object_to(hello.sender, problem(names))
         return self._check(hello, wire)
 
     def _log_problem(self, wire: Wire, problem: str) -> None:

@@ -9,13 +9,14 @@ nonces, so that nobody can use it again. Nodes of releases without secrets ignor
 import logging
 import secrets
 import ssl
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Any, Final, Literal, cast
 
 from ledgermq.base.errors import FrameError
 from ledgermq.base.net.tls.contexts import ClientTls, ServerTls
 from ledgermq.base.net.tls.shared_secret import SharedSecret
+from ledgermq.dledger.names import NODE_NAMES, Names
 
 from . import codec
 from .codec import Frame, Hello, Kind
@@ -24,8 +25,16 @@ from .greetings import with_nonce
 log = logging.getLogger(__name__)
 
 _NONCE_BYTES: Final = 16
-NO_SECRET: Final = "it does not know the group's secret. Set peerSecretFile there"
-OTHER_SECRET: Final = "it has another secret. Make the files of peerSecretFile equal"
+
+
+def no_secret(names: Names) -> str:
+    """Return the objection to a node without a secret."""
+    return f"it does not know the group's secret. Set {names.secret_file} there"
+
+
+def other_secret(names: Names) -> str:
+    """Return the objection to a node with another secret."""
+    return f"it has another secret. Make the files of {names.secret_file} equal"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +55,7 @@ class PeerSecurity:
     secret: SharedSecret | None = None
     needs_certificate: bool = False
     is_enforced: bool = True
+    names: Names = field(default=NODE_NAMES, compare=False, repr=False)
 
     def object_to(self, node: str, problem: str) -> None:
         """Refuse a node that does not prove who it is, or log it.
@@ -55,7 +65,7 @@ class PeerSecurity:
         """
         if self.is_enforced:
             raise StrangerError(f"{node}: {problem}")
-        log.warning("%s takes part although %s (peerAuthMode=permissive)", node, problem)
+        log.warning("%s takes part although %s (%s)", node, problem, self.names.permissive)
 
 
 NO_DEMANDS: Final = PeerSecurity()

@@ -8,6 +8,7 @@ from typing import cast
 from ledgermq.base.errors import FrameError
 from ledgermq.base.net.keepalive import enable_keepalive, reset_when_killed
 from ledgermq.dledger import forks
+from ledgermq.dledger.names import NODE_NAMES, Names
 
 from . import codec
 from .codec import Frame
@@ -26,13 +27,17 @@ class Wire(asyncio.Protocol):
     """
 
     def __init__(
-        self, on_frame: Callable[[Frame], None], on_lost: Callable[[str], None], max_bytes: int
+        self,
+        on_frame: Callable[[Frame], None],
+        on_lost: Callable[[str], None],
+        max_bytes: int,
+        names: Names = NODE_NAMES,
     ) -> None:
         self._on_frame = on_frame
         self._on_lost = on_lost
         # Gets each frame before it is decoded; returns whether it has processed it.
         self.take: Callable[[bytes], bool] | None = None
-        self.decoder = codec.FrameDecoder(max_bytes)
+        self.decoder = codec.FrameDecoder(max_bytes, names)
         # None until the connection is open.
         self.transport: asyncio.Transport | None = None
         self._problem = ""

@@ -12,6 +12,7 @@ from ledgermq.dledger.disk import Disk, ensure_folder, read_file, replace_file
 from ledgermq.dledger.errors import CallerError, DamagedError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.member_list import MemberList, from_json, to_json
+from ledgermq.dledger.names import NODE_NAMES, Names
 
 from .segments import translated_errors
 from .slots import refuse_newer
@@ -23,12 +24,6 @@ FORMAT_VERSION = 3
 _WITHOUT_MEMBERS = 2
 # A copy may be copied again before a list names it.
 _MAX_ORIGINALS = 4
-# The configuration key of each value.
-_SETTINGS = {
-    "group": "dLegerGroup",
-    "selfId": "dLegerSelfId",
-    "segmentBytes": "mappedFileSizeCommitLog",
-}
 
 
 class StoreIdentity:
@@ -53,6 +48,7 @@ class StoreIdentity:
         segment_bytes: int,
         data_folder: Path | None = None,
         host: Host | None = None,
+        names: Names = NODE_NAMES,
     ) -> None:
         """Lock the store and read the file; `save` creates it.
 
@@ -63,6 +59,7 @@ class StoreIdentity:
             segment_bytes: size of its log files.
             data_folder: folder of the log files, if not in `folder`; two nodes must not share it.
             host: the real machine unless given.
+            names: the owner's words for advice.
 
         Raises:
             CallerError: another process has locked the store, or another node or a newer program
@@ -79,14 +76,14 @@ class StoreIdentity:
         self.lists: tuple[MemberList, ...] = ()
         self.damage: DamagedError | None = None
         try:
-            self._lock(folder, "storePathRootDir", file="lock")
+            self._lock(folder, names.folder, file="lock")
             if data_folder is not None:
-                self._lock(data_folder, "storePathDLedgerCommitLog")
+                self._lock(data_folder, names.data_folder)
             with translated_errors(self._path, "read"):
                 data = read_file(self._disk, self._path)
             self.found = data is not None
             if data is not None:
-                self._check(data)
+                self._check(data, names)
         except BaseException:
             self.close()
             raise
@@ -103,7 +100,7 @@ class StoreIdentity:
                     f" {key} of its own"
                 ) from e
 
-    def _check(self, data: bytes) -> None:
+    def _check(self, data: bytes, names: Names) -> None:
         try:
             found: dict[str, Any] = json.loads(data)
             version, check = int(found["version"]), found.pop("check", None)
@@ -115,12 +112,13 @@ class StoreIdentity:
         if version != 1 and check != _sum_of(found):
             self.damage = DamagedError(self._path, 0, "its checksum does not match its values")
             return
+        settings = {"group": names.group, "selfId": names.self_id, "segmentBytes": names.file_bytes}
         for key, value in self._wanted.items():
             if found.get(key) != value:
                 raise CallerError(
-                    f"{self._path}: the store was created with {_SETTINGS[key]}={found.get(key)},"
+                    f"{self._path}: the store was created with {settings[key]}={found.get(key)},"
                     f" this node is configured with {value}. Correct the configuration or choose"
-                    " another storePathRootDir"
+                    f" another {names.folder}"
                 )
         self.store_id, self.file_id = store_id, str(found.get("fileId", ""))
         self.election_ms = int(found.get("electionMs", 0))

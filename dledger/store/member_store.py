@@ -15,6 +15,7 @@ from ledgermq.dledger.errors import (
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.member_list import MemberList
+from ledgermq.dledger.names import NODE_NAMES, Names
 
 from . import fence
 from .copy_marker import CopyMarker
@@ -72,6 +73,7 @@ class MemberStore:
         sets_aside: bool = False,
         election_ms: int = 0,
         host: Host | None = None,
+        names: Names = NODE_NAMES,
     ) -> None:
         """Open or create the store.
 
@@ -88,6 +90,7 @@ class MemberStore:
             sets_aside: with `bootstrap`, even if intact entries are behind the damage.
             election_ms: the minimum election timeout of this process.
             host: the real machine unless given.
+            names: the owner's words for advice.
 
         Raises:
             CallerError: the store is another node's, in use, has another segment size, was written
@@ -97,7 +100,7 @@ class MemberStore:
             FencedError: its group has replaced the store.
         """
         self._host = host or Host()
-        self._folder = folder
+        self._folder, self._names = folder, names
         self._sync_flush = sync_flush
         with ExitStack() as opened:
             self._identity = StoreIdentity(
@@ -107,6 +110,7 @@ class MemberStore:
                 segment_bytes=segment_bytes,
                 data_folder=data_folder,
                 host=self._host,
+                names=names,
             )
             opened.callback(self._identity.close)
             self._election_ms, self.earlier_election_ms = election_ms, self._identity.election_ms
@@ -147,6 +151,7 @@ class MemberStore:
             verify_from=self._damage_file.pos,
             snapshot_index=self.snapshots.index,
             skips_missing=bootstrap,
+            names=self._names,
         )
         opened.callback(self.ledger.abandon)
 
@@ -160,9 +165,9 @@ class MemberStore:
     def _read_marks(self) -> None:
         folder, disk = self._folder, self._host.disk
         if fence.is_fenced(folder, disk):
-            raise FencedError(folder, self._identity.store_id)
+            raise FencedError(folder, self._identity.store_id, self._names)
         self.lifted_version = fence.lifted_version(folder, disk)
-        self.restored_term = restored_term(folder, disk)
+        self.restored_term = restored_term(folder, disk, self._names)
         self.replaces = disk.exists(folder / REPLACES)
 
     def fence(self, replacement: Record) -> FencedError:
@@ -171,7 +176,7 @@ class MemberStore:
             fence.fence(self._folder, self._host.disk, replacement)
         except (DiskFullError, StorageError) as e:
             log.error("the fence is not stored, so the next start must ask again: %s", e)
-        return FencedError(self._folder, self.store_id)
+        return FencedError(self._folder, self.store_id, self._names)
 
     def chain_at(self, index: int) -> int | None:
         """Return the chain value of an entry; None if it cannot be read."""
@@ -208,11 +213,11 @@ class MemberStore:
             return
         paths = [ledger.data.path_of(base) for base in stranded.files(ledger.data)]
         raise CallerError(
-            f"--bootstrap is refused: it would drop the entries {stranded.first.log_index} to"
-            f" {stranded.last} behind the damage, in {len(paths)} log files from {paths[0]} to"
-            f" {paths[-1].name}. The damage: {ledger.damage}. Put that file back, or use another"
-            " node or a backup. To continue without those entries, add --set-aside: the nodes then"
-            " keep their files in another folder"
+            f"{self._names.recover} is refused: it would drop the entries"
+            f" {stranded.first.log_index} to {stranded.last} behind the damage, in {len(paths)} log"
+            f" files from {paths[0]} to {paths[-1].name}. The damage: {ledger.damage}. Put that"
+            " file back, or use another node or a backup. To continue without those entries, add"
+            f" {self._names.set_aside}: the nodes then keep their files in another folder"
         )
 
     def _drop_later_snapshots(self) -> None:
@@ -222,7 +227,7 @@ class MemberStore:
             ledger.end_index, ledger.begin.index
         ):
             raise CallerError(
-                f"--bootstrap is refused: the log in {self._folder} ends at entry"
+                f"{self._names.recover} is refused: the log in {self._folder} ends at entry"
                 f" {ledger.end_index}, and no snapshot is that old. Use another node, or a backup"
             )
 
@@ -253,7 +258,7 @@ class MemberStore:
             raise _final(
                 damage,
                 "There is no other node to fill this one from. Restore a copy of the store, or"
-                " start once with --bootstrap to continue with what is left",
+                f" start once with {self._names.recover} to continue with what is left",
             )
         return standing, reason
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import NONE
+from ledgermq.dledger.names import NODE_NAMES, Names
 
 from .segments import translated_errors
 
@@ -38,18 +39,18 @@ def finish_restore(folder: Path, disk: Disk, term: int) -> None:
     disk.sync_folder(folder)
 
 
-def restored_term(folder: Path, disk: Disk) -> int:
+def restored_term(folder: Path, disk: Disk, names: Names = NODE_NAMES) -> int:
     """Return the term of `finish_restore`; NONE for any other store.
 
     Raises:
         CallerError: the restore is not complete.
     """
     with translated_errors(folder, "read"):
-        names = disk.names(folder)
-    if RESTORING in names:
+        files = disk.names(folder)
+    if RESTORING in files:
         raise CallerError(
-            f"the restore of {folder} is not complete. Repeat mqadmin restoreStore --from-archive,"
-            " or restore the backup into an empty folder"
+            f"the restore of {folder} is not complete. {names.restore} the backup"
+            " into an empty folder"
         )
-    terms = (name.removeprefix(_RESTORED) for name in names if name.startswith(_RESTORED))
+    terms = (name.removeprefix(_RESTORED) for name in files if name.startswith(_RESTORED))
     return max(map(int, filter(str.isdecimal, terms)), default=NONE)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ledgermq.dledger.disk import Disk, OsDisk, Ranges, ensure_folder
 from ledgermq.dledger.errors import CallerError, DiskFullError, StorageError, storage_error
+from ledgermq.dledger.names import NODE_NAMES, Names
 
 _NAME_DIGITS = 20
 _ZERO_CHUNK = bytes(1 << 20)
@@ -44,6 +45,7 @@ class Segments:
         *,
         repair_size: bool = False,
         disk: Disk | None = None,
+        names: Names = NODE_NAMES,
     ) -> None:
         """Open the existing files.
 
@@ -53,16 +55,17 @@ class Segments:
             repair_size: `segment_bytes` is known to be right, so a shorter file has lost its end:
                 extend it with zeros.
             disk: this machine's disk unless given.
+            names: the owner's words for advice.
 
         Raises:
             CallerError: the files were created with another size.
         """
-        self.folder = folder
+        self.folder, self.names = folder, names
         self.segment_bytes = segment_bytes
         self.disk: Disk = disk or OsDisk()
         with translated_errors(folder, "open"):
             ensure_folder(self.disk, folder)
-            names = self.disk.names(folder)
+            files = self.disk.names(folder)
         self._fds: dict[int, int] = {}
         # Start offsets of the files that had their full size when they were opened.
         self.whole: set[int] = set()
@@ -77,7 +80,7 @@ class Segments:
         self._has_new_names = False
         # The error of the first sync that failed: no later one can prove that data is on disk.
         self._failed: str | None = None
-        found = [n for n in names if len(n) == _NAME_DIGITS and n.isdigit()]
+        found = [n for n in files if len(n) == _NAME_DIGITS and n.isdigit()]
         try:
             for name in found:
                 self._open(folder / name, repair_size=repair_size)
@@ -98,7 +101,7 @@ class Segments:
             raise CallerError(
                 f"{path} has {size} bytes and starts at {base}; the configured segment size is"
                 f" {self.segment_bytes}. Set the size the store was created with"
-                " (mappedFileSizeCommitLog), or choose another storePathRootDir."
+                f" ({self.names.file_bytes}), or choose another {self.names.folder}."
             )
         if size == self.segment_bytes:
             self.whole.add(base)

@@ -65,7 +65,7 @@ def check_last_run(
     if _is_ours(state) and not last_run.present:
         return [(Standing.LOST, f"{folder / 'life'} is missing")]
     if last_run.may_have_lost_entries(boot_id):
-        return [(Standing.LOST, "with ASYNC_FLUSH the machine went down while this node ran")]
+        return [(Standing.LOST, "the machine went down while this node flushed asynchronously")]
     return []
 
 

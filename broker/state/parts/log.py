@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from ledgermq.base.override import override
-from ledgermq.dledger.errors import REFILL
+from ledgermq.broker.config.log_names import REFILL
 from ledgermq.dledger.member_list import MemberList, Members, decode_list
 
 from .base import (

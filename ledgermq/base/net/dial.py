@@ -26,12 +26,14 @@ class TlsError(ConnectionError):
     """The other side can be reached, and no TLS connection with it is possible.
 
     Attributes:
+        cause: the error of the handshake.
         was_closed: it closed the connection without a word, for example a proxy whose server is
             dead.
     """
 
     def __init__(self, error: Exception) -> None:
         super().__init__(why_no_tls(error))
+        self.cause = error
         self.was_closed = isinstance(error, ConnectionError)
 
 

@@ -7,6 +7,7 @@ from ledgermq.compiled import twin_in
 _TLS_HANDSHAKE = 0x1603
 # The first four bytes of a PROXY protocol header, version 1 and 2.
 _PROXY_HEADERS = (int.from_bytes(b"PROX"), int.from_bytes(b"\r\n\r\n"))
+_PROXY_RULE = "only brokers and mqproxy accept, and only from proxyProtocolTrustedAddresses"
 
 
 class FrameSplitter:
@@ -24,6 +25,8 @@ class FrameSplitter:
         """`refusal` is the end of the error message for a frame that is too long."""
         self.max_frame_bytes = max_frame_bytes
         self._refusal = refusal
+        # For errors: the setting that turns TLS on, and who accepts a PROXY header.
+        self.tls_mode, self.proxy_rule = "tls.server.mode", _PROXY_RULE
         self._chunks: list[bytes] = []
         self.received_bytes = 0
         # Bytes needed for the next frame; avoids joining a large frame's chunks repeatedly.
@@ -73,13 +76,10 @@ class FrameSplitter:
             return size
         if size >> 16 == _TLS_HANDSHAKE:
             raise FrameError(
-                "it starts a TLS handshake, and this port serves none. See tls.server.mode"
+                f"it starts a TLS handshake, and this port serves none. See {self.tls_mode}"
             )
         if size in _PROXY_HEADERS:
-            raise FrameError(
-                "it starts a PROXY header, which only brokers and mqproxy accept, and only from"
-                " proxyProtocolTrustedAddresses"
-            )
+            raise FrameError(f"it starts a PROXY header, which {self.proxy_rule}")
         raise FrameError(
             f"frame of {size} bytes is over the limit of {self.max_frame_bytes} {self._refusal}"
         )

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.dledger.config import ServerCallbacks, ServerConfig
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.host import Host
@@ -109,7 +110,7 @@ class Group:
         ids = [NodeId(f"n{i}") for i in range(count)]
         addresses = {i: ("127.0.0.1", p) for i, p in zip(ids, ports, strict=True)}
         base = ServerConfig(
-            raft=RaftConfig(ids[0], tuple(ids), TIMING),
+            raft=RaftConfig(ids[0], tuple(ids), TIMING, names=BROKER_NAMES),
             group="G",
             members=addresses,
             folder=folder,

@@ -9,6 +9,7 @@ from typing import Any
 import msgpack
 import pytest
 
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.dledger.errors import CallerError, DamagedError, StorageError
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store.begin import BeginFile
@@ -141,7 +142,7 @@ def test_mark_of_first_release_is_read(tmp_path: Path) -> None:
 
 def identity(folder: Path, data_folder: Path | None = None, **changes: Any) -> StoreIdentity:
     wanted: dict[str, Any] = {"group": "G", "self_id": "n0", "segment_bytes": 4096}
-    return StoreIdentity(folder, data_folder=data_folder, **(wanted | changes))
+    return StoreIdentity(folder, data_folder=data_folder, names=BROKER_NAMES, **(wanted | changes))
 
 
 def made(folder: Path) -> Path:

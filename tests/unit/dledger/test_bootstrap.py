@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.dledger.bootstrap import LogComparison
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.raft.events import Bootstrap
@@ -15,6 +16,7 @@ def test_the_longest_log_is_proposed_also_at_a_learner(peer):
     core = SimpleNamespace(
         self_id="n0", group=(("n0", "n1"), ("n2",)), log=SimpleNamespace(last_term=1), last_index=5
     )
+    core.names = BROKER_NAMES
     comparison = LogComparison(core, pytest.fail, pytest.fail)
     comparison.on_report(peer, ("127.0.0.1", 1), Report(1, 6, has_bootstrap=False))
     with pytest.raises(CallerError, match=f"restart {peer} with it"):
@@ -26,6 +28,7 @@ def test_entries_that_this_node_has_written_since_are_no_longer_log():
     core = SimpleNamespace(self_id="n0", group=(("n0", "n1"), ()), bootstraps=True, leader=None)
     core.log, core.last_index = SimpleNamespace(last_term=1), 5
     stops = []
+    core.names = BROKER_NAMES
     comparison = LogComparison(core, lambda _: None, stops.append)
     comparison.decide([])
     core.log.last_term, core.last_index = 1001, 8
@@ -38,6 +41,7 @@ def test_copy_joins_nodes_that_were_bootstrapped_and_restarted():
         self_id="n0", is_copy=True, log=SimpleNamespace(last_term=1), last_index=5
     )
     events = []
+    core.names = BROKER_NAMES
     comparison = LogComparison(core, events.append, pytest.fail)
     comparison.on_report("n1", ("127.0.0.1", 1), Report(1003, 9, has_bootstrap=False))
     comparison.decide(["n1"])

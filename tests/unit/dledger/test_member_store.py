@@ -11,6 +11,7 @@ import msgpack
 import pytest
 
 from ledgermq.base.replaced_stores import StoreAt
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.dledger.errors import DamagedError, FencedError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId, Standing
@@ -38,7 +39,7 @@ AFTER_POWER_CUT = Host(boot_id="second")
 
 def opened(folder: Path, **changes: Any) -> MemberStore:
     wanted: dict[str, Any] = {"group": "G", "self_id": "n0", "segment_bytes": SEGMENT_BYTES}
-    return MemberStore(folder, None, **({"host": HOST} | wanted | changes))
+    return MemberStore(folder, None, **({"host": HOST, "names": BROKER_NAMES} | wanted | changes))
 
 
 def member(folder: Path, *, sync_flush: bool = True, clean: bool = False) -> None:

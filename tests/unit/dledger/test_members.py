@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.dledger.group_members import GroupMembers
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId, RaftConfig, Standing
@@ -342,7 +343,7 @@ def peers(
     """Return the connections of a node whose log has committed this list."""
     voters, learners = members.group
     log = LogView(((1, members.index + 1),) if members.is_logged else ())
-    config = RaftConfig(NodeId(name), voters)
+    config = RaftConfig(NodeId(name), voters, names=BROKER_NAMES)
     core = RaftCore(config, Random(1), 0, term=1, log=log, commit=members.index, store=store_id)
     core.step(0, GroupChanged(voters, learners, members.index, members.binding))
     return Peers(

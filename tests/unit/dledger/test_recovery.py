@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.dledger.errors import CallerError, DamagedError, StorageError
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.store import entry
@@ -318,7 +319,7 @@ def test_another_segment_size_is_refused(tmp_path: Path) -> None:
     marked_at(tmp_path, 10).close(9)
     for size in (SEGMENT_BYTES * 2, SEGMENT_BYTES // 2, 5000):
         with pytest.raises(CallerError, match="mappedFileSizeCommitLog"):
-            open_ledger(tmp_path, size)
+            open_ledger(tmp_path, size, names=BROKER_NAMES)
     assert len(reopened(tmp_path)) == 10
 
 

@@ -14,6 +14,7 @@ from ledgermq.base.errors import CallerError, FrameError
 from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.base.net.tls.shared_secret import SharedSecret
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.rpc import codec
@@ -42,7 +43,7 @@ def secret(*words: str, **more: Any) -> Make:
     def make(authority: Authority) -> PeerSecurity:
         path = authority.folder / "-".join(words)
         path.write_text("".join(f"{word * 32}\n" for word in words))
-        return PeerSecurity(secret=SharedSecret(path), **more)
+        return PeerSecurity(secret=SharedSecret(path), names=BROKER_NAMES, **more)
 
     return make
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.dledger.errors import CallerError, DiskFullError, StorageError
 from ledgermq.dledger.nowait import find_read
 from ledgermq.dledger.store.segments import Segments
@@ -73,7 +74,7 @@ def test_another_segment_size_is_refused(tmp_path: Path, name: str, size: int) -
     (tmp_path / name).write_bytes(bytes(size))
     before = open_fds()
     with pytest.raises(CallerError, match=f"{name} has {size} bytes.*mappedFileSizeCommitLog"):
-        Segments(tmp_path, SIZE)
+        Segments(tmp_path, SIZE, names=BROKER_NAMES)
     assert open_fds() == before
 
 

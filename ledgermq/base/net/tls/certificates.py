@@ -124,12 +124,8 @@ def _trouble(settings: TlsSettings, side: Side, error: ssl.SSLError) -> str:
             " file with -----BEGIN PRIVATE KEY-----"
         )
     if b"ENCRYPTED" in text:
-        return (
-            f"{settings.place(f'tls.{side}.keyPassword')} does not open {private_key}. Set the"
-            " password with which that file was written. If it is right, OpenSSL may lack the"
-            " file's cipher, such as RC4 or DES. Then write the key with another one: openssl pkey"
-            f" -provider legacy -provider default -in {private_key} -aes256 -out {private_key}.new"
-        )
+        password = settings.place(f"tls.{side}.keyPassword")
+        return settings.names.locked_key.format(password=password, file=private_key)
     return f"{settings.place(key_key)}: {private_key} is damaged. Copy it there again"
 
 

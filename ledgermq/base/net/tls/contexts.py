@@ -19,6 +19,7 @@ from .certificates import (
     read_certificate,
     trust_key,
 )
+from .names import KEY_NAMES, TlsNames
 from .settings import TlsSettings
 
 log = logging.getLogger(__name__)
@@ -26,14 +27,6 @@ log = logging.getLogger(__name__)
 _LOOK_INTERVAL_MS: Final = 1000
 # How long a closed connection waits for the other side's end of TLS.
 SHUTDOWN_S: Final = 2.0
-_TLS_ONLY: Final = (
-    "only TLS connections are served here (tls.server.mode=enforcing). Turn TLS on: in Java with"
-    " -Dtls.enable=true, in Python with tls=True"
-)
-_NO_CERTIFICATE: Final = (
-    "a certificate of the client is required here (tls.server.need.client.auth). Set"
-    " tls.client.certPath and tls.client.keyPath there"
-)
 
 # Warnings about certificates that expire; several contexts have the same ones.
 _logged_ends: set[str] = set()
@@ -106,6 +99,7 @@ class ServerTls:
         Raises:
             CallerError: a file is missing or wrong.
         """
+        self.names = settings.names
         self._takes_plain = settings["tls.server.mode"] == "permissive"
         self.expects_plain = settings.places.get("tls.server.mode") == DEFAULT
         wanted = client_auth or settings["tls.server.need.client.auth"]
@@ -116,12 +110,19 @@ class ServerTls:
             "server",
         )
 
-    def refusal(self, transport: asyncio.BaseTransport) -> str:
-        """Return what to tell the other side when its requests must be refused, else ""."""
+    def refusal(self, transport: asyncio.BaseTransport, names: TlsNames = KEY_NAMES) -> str:
+        """Return what to tell the other side in its `names` if it must be refused, else ""."""
         encrypted: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
         if encrypted is None:
-            return "" if self._takes_plain else _TLS_ONLY
-        return _NO_CERTIFICATE if self._needs_certificate and not encrypted.getpeercert() else ""
+            return (
+                "" if self._takes_plain else f"only TLS connections are served here{names.tls_only}"
+            )
+        if not self._needs_certificate or encrypted.getpeercert():
+            return ""
+        return (
+            f"a certificate of the client is required here{names.needs_certificate}. Set"
+            f" {names.certificate} and {names.key} there"
+        )
 
 
 class ClientTls:
