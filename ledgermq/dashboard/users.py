@@ -1,4 +1,4 @@
-"""Who may log in: a file with a line `name = role:salt:hash` for each user."""
+"""Who may log in: a file with a line `name=role:salt:hash` for each user."""
 
 import hashlib
 import os

@@ -87,7 +87,7 @@ def test_adding_a_user(folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: An
     monkeypatch.setattr("sys.stdin", StringIO("correct horse\n"))
     assert call("--add-user", "anna", "--role", "operate") == 0
     assert f"anna may log in (operate). File: {file}" in capsys.readouterr().out
-    assert file.read_text().startswith("anna = operate:")
+    assert file.read_text().startswith("anna=operate:")
 
 
 @pytest.mark.parametrize(("deployment", "page"), [("single", ""), ("dledger", "/raft")])
