@@ -5,8 +5,8 @@ offsets in the topic, or subscribes it. A marked holder must pull each new queue
 and commits nothing before. A second record says that it has begun the queue. An operator may store
 an offset above 0 instead.
 
-A slave has no such records, nor has a broker group until all members announce the feature. There
-each node marks the consumers that it knows, in memory, and any stored offset ends the mark.
+A slave has no such records, and those of 0.8.0 and older may lack the marks. Then each node marks
+the consumers that it knows, in memory, and any stored offset ends the mark.
 """
 
 from collections.abc import Callable, Collection, Iterable

@@ -174,7 +174,7 @@ def _rejection(broker_name: str, code: int, remark: str) -> AdminError:
     if code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
         return AdminError(
             f"the broker group {broker_name} does not support layout changes",
-            "Upgrade all its nodes to this release of ledgermq.",
+            "Only ledgermq's brokers do: migrate that broker group first.",
         )
     return AdminError(
         f"the broker group {broker_name} refused: {remark}", "Remove the cause and repeat this."

@@ -23,6 +23,7 @@ from ledgermq.dledger.raft.messages import (
 )
 from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.codec import Channel, Hello, Kind
+from ledgermq.dledger.rpc.greetings import process_words
 from ledgermq.dledger.store import entry
 from tests.integration.dledger.group import Group, Member
 from tests.support import until
@@ -92,7 +93,7 @@ def hello(victim: Member, liar: NodeId, channel: int) -> bytes:
             liar,
             victim.id,
             channel,
-            "boot",
+            process_words("boot", (), len(config.members), config.raft.timing.election_min_ms),
             victim.log._peers._reached(liar),
             config.segment_bytes,
             "127.0.0.1:1",

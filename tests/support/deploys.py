@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from ledgermq import Admin, Consumer, Producer, Retry, SimpleConsumer
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.codes import RequestCode
@@ -72,6 +73,9 @@ class Deploy(AsyncExitStack):
             for n, tag in enumerate(tags.split()):
                 sent.append(f"{queue.queue_id}.{n}.{tag}")
                 await self.producer.send("T", sent[-1], tag=tag, queue=queue)
+        # "latest" includes the messages of its own millisecond.
+        sent_ms = wall_ms()
+        await until(lambda: wall_ms() > sent_ms)
         return sent
 
     async def finding(self, kind: str) -> Any:

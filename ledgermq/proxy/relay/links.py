@@ -105,7 +105,7 @@ class Dialler:
 
     def _problem(self, reply: RemotingCommand, group: str | None) -> str:
         if reply.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
-            return "it would give clients the rights of the relay's address. Upgrade that server"
+            return "it would give clients the rights of the relay's address. Replace it by ledgermq"
         if reply.code != ResponseCode.SUCCESS:
             return reply.remark or f"code {reply.code}"
         if group is None:

@@ -3,7 +3,6 @@
 import pytest
 
 from ledgermq.admin.commands import group_members
-from ledgermq.remoting.bodies.route import ROLE, KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
 
@@ -63,7 +62,6 @@ async def test_prints_json(name_server, broker):
 @pytest.mark.parametrize(
     ("group", "code", "told"),
     [
-        (GROUP, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, "runs an older version"),
         (GROUP, ResponseCode.INVALID_PARAMETER, "no leader"),
         ("none", 0, "there is no group none"),
     ],
@@ -73,11 +71,3 @@ async def test_names_the_reason_of_a_refusal(name_server, broker, group, code, t
     result = await mqadmin("addPeer", "-b", group, "-p", "n3-h:4", "-n", name_server)
     assert result.code == 1
     assert told in result.err
-
-
-async def test_does_not_ask_a_leader_that_lacks_the_rules(name_server, broker):
-    info = KVTable({ROLE: "LEADER"}).encode()
-    broker.answers[RequestCode.GET_BROKER_RUNTIME_INFO] = lambda _: response(0, body=info)
-    result = await mqadmin(*REPLACE, "-n", name_server)
-    assert (result.code, "runs an older version" in result.err) == (1, True)
-    assert RequestCode.CHANGE_MEMBERS not in [c.code for c in broker.asked]

@@ -138,7 +138,7 @@ async def test_partly_refused_file_shows_the_stored_changes(name_server, apps, t
     assert "6 -> 2" not in result.err
 
 
-async def test_older_broker_with_a_group_table_that_is_too_long(name_server, broker):
+async def test_java_broker_with_a_group_table_that_is_too_long(name_server, broker):
     known = SubscriptionGroupConfig(group_name="stock", consume_message_orderly=True)
     broker.answers |= {
         Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG: lambda _: response(0, body=bytes(17 << 20)),

@@ -7,7 +7,6 @@ import pytest
 from ledgermq import Consumer, SimpleConsumer, TransactionProducer
 from ledgermq.admin.restore import filling, target
 from ledgermq.broker.delivery import delay_rules
-from ledgermq.broker.state import attributes
 from ledgermq.broker.state.topics import WHEEL_SPANS
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -215,14 +214,6 @@ async def test_an_unfinished_restore_of_the_last_release_is_known(shop, monkeypa
         await shop.admin.delete_topic("T")
     await shop.run("restoreTopic -t T")
     assert await stored(shop) == before
-
-
-@thorough
-async def test_a_leader_that_lacks_the_state_is_named(shop, monkeypatch):
-    await fill(shop, 1)
-    await shop.admin.delete_topic("T")
-    monkeypatch.setattr(attributes, "RESTORING", "not known yet")
-    assert f"{GROUP} runs an older ledgermq" in (await shop.run("restoreTopic -t T", code=1)).err
 
 
 @pytest.mark.parametrize("time", ["1798360930958000", "9" * 19, "9" * 20, "0001-01-01T00:00", "²"])

@@ -173,11 +173,11 @@ async def test_a_wider_filter_that_ends_early_leaves_no_key_at_an_older_message(
         assert 200 in await scene.rest()
 
 
-@pytest.mark.parametrize("reader", ["older member", "pops by key"])
+@pytest.mark.parametrize("reader", ["classic member", "pops by key"])
 async def test_all_repeats_after_a_reader_without_the_note(scene, reader):
     """That reader may have stopped in the middle of a key's repeats."""
     await scene.finish(5)
-    if reader == "older member":
+    if reader == "classic member":
         name = (await scene.brokers.leader()).config.broker_name
         queues = [QueueKey(topic="T", broker_name=name, queue_id=0)]
         body = LockBatchBody(consumer_group="CG", client_id="old", mq_set=queues, lmq_new=queues)

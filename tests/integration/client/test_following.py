@@ -11,6 +11,7 @@ import pytest
 from ledgermq import Admin, Consumer, Producer, Reader, SimpleConsumer, TransactionProducer
 from ledgermq.base.errors import ConnectError
 from ledgermq.broker.app import BrokerApp
+from ledgermq.broker.gate.forward import Gate
 from ledgermq.client.connection import shared_connections
 from ledgermq.client.errors import ClientError
 from ledgermq.client.result import MessageQueue
@@ -70,6 +71,20 @@ def losing_large_packets(apps: Iterable[BrokerApp], method: str) -> Iterator[Non
         yield
 
 
+@contextmanager
+def forwarders(group: Brokers) -> Iterator[list[str]]:
+    """Yield a list that gets the name of each follower at which a send arrives."""
+    found: list[str] = []
+    real = Gate.forward_sends
+
+    def forward_sends(gate, *arguments):
+        found.extend(name for name, app in group.apps.items() if app.gate is gate)
+        return real(gate, *arguments)
+
+    with patch.object(Gate, "forward_sends", forward_sends):
+        yield found
+
+
 async def test_idle_clients_and_held_pulls_move_to_the_new_leader(group: Brokers) -> None:
     names, former = await group.name_server(), await group.leader()
     async with (
@@ -86,9 +101,10 @@ async def test_idle_clients_and_held_pulls_move_to_the_new_leader(group: Brokers
         await until(lambda: leader.requests.polling.holds("cg", "T", 0), SOON_S)
         await until(lambda: leader.requests.polling.count("U", 0), SOON_S)
         await until(lambda: leader.clients.producers("pg"), SOON_S)
-        for topic in "TU":
-            await producer.send(topic, b"second")
-        assert not former.gate._senders
+        with forwarders(group) as found:
+            for topic in "TU":
+                await producer.send(topic, b"second")
+        assert not found
         assert [message.body for message in (await read).messages] == [b"second"]
 
 
@@ -167,8 +183,9 @@ async def test_other_follower_replaces_a_dead_stand_in(group: Brokers) -> None:
     names = await group.name_server()
     with cut_from_clients(await group.leader()):
         async with Producer("pg", names, timeout=SOON_S) as producer:
-            await producer.send("T", b"0")
-            await group.crash(next(name for name, app in group.apps.items() if app.gate._senders))
+            with forwarders(group) as found:
+                await producer.send("T", b"0")
+            await group.crash(found[-1])
             await producer.send("T", b"1")
     assert [message.body for message in await pull_all(group, "T")] == [b"0", b"1"]
 
@@ -177,9 +194,9 @@ async def test_other_follower_replaces_a_dead_stand_in(group: Brokers) -> None:
 async def test_send_of_a_key_waits_for_one_that_a_stand_in_still_has(group: Brokers) -> None:
     names, leader = await group.name_server(), await group.leader()
     async with Producer("pg", names, timeout=30) as producer:
-        with cut_from_clients(leader):
+        with cut_from_clients(leader), forwarders(group) as found:
             await producer.send("T", b"0", key="k")
-        gate = next(app.gate for app in group.apps.values() if app.gate._senders)
+        gate = group.apps[found[-1]].gate
         gate.hold_ms = 30_000
         with patch.object(gate, "_link", lambda: None):
             first = asyncio.create_task(producer.send("T", b"1", key="k"))

@@ -269,7 +269,7 @@ async def test_the_write_permission_of_a_group_moves_no_name(tmp_path, command, 
         await uses_the_route(old, total)
 
 
-async def test_a_route_that_an_older_name_server_has_wiped_is_rejected(tmp_path, monkeypatch):
+async def test_a_route_that_a_java_name_server_has_wiped_is_rejected(tmp_path, monkeypatch):
     monkeypatch.setattr(store, "SETTLE_MS", 0)
     async with running(tmp_path) as (chat, _, old):
         table = chat.group.name_servers[0].server.table
@@ -279,9 +279,9 @@ async def test_a_route_that_an_older_name_server_has_wiped_is_rejected(tmp_path,
             table.wipe_write_perm("Z")
             return route(topic)
 
-        with monkeypatch.context() as older:
-            older.setattr(table, "spread_lite_topics", lambda _: set())
-            older.setattr(table, "route", wiped)
+        with monkeypatch.context() as java:
+            java.setattr(table, "spread_lite_topics", lambda _: set())
+            java.setattr(table, "route", wiped)
             await routed(chat, old)
             with pytest.raises(NoLeader, match="undo wipeWritePerm"):
                 await queues_of(old)
@@ -446,19 +446,6 @@ async def test_all_groups_close_and_open_with_unfinished_messages(tmp_path, monk
         await routed(chat, old)
         assert await queues_of(old) == before
         await chat.ask(send_request("T", b"from a classic producer", 0))
-
-
-async def test_beside_an_older_leader_only_a_finished_topic_closes(tmp_path, monkeypatch):
-    monkeypatch.setattr("ledgermq.broker.requests.admin.layouts.KEEPS_NAMES", "other")
-    async with running(tmp_path) as (chat, other, old):
-        before, close = await queues_of(old), topic_request("T", 2, 4)
-        close.ext["layout"] = f"{GROUP}:0;Z:0"
-        assert "would overtake" in (await other.ask(close, 29)).remark
-        await finish(chat)
-        await permit(chat, "4")
-        await permit(chat, "6")
-        await routed(chat, old)
-        assert await queues_of(old) == before
 
 
 async def test_a_tool_that_dies_while_it_closes_all_groups_moves_no_name(tmp_path, monkeypatch):

@@ -35,7 +35,7 @@ async def received(endpoint: Endpoint, **more) -> str:
 async def test_a_push_consumer_never_gets_two_messages_of_a_key(
     tmp_path, monkeypatch, knows_keys, expected
 ):
-    """It handles them in parallel. A broker of 0.3.0 or of Java ignores the fields for keys."""
+    """It handles them in parallel. Java's broker ignores the fields for keys."""
 
     async def lease_whole_queues(_broker, p, _group) -> None:
         p.header.lmq_keys = p.header.lmq_per_key = None

@@ -131,18 +131,15 @@ def test_does_not_reinstall_unchanged_sources(checkout: Path, fake_venv: Path) -
     assert not (checkout / ".venv.lock").exists()
 
 
-@pytest.mark.parametrize(
-    ("words", "is_new"),
-    [("stop", False), ("status", False), ("status --json", True), ("heal", True)],
-)
-def test_an_older_installation_is_replaced_only_for_a_new_command(
-    checkout: Path, fake_venv: Path, words: str, is_new: bool
+@pytest.mark.parametrize("words", ["stop", "status --json", "heal"])
+def test_a_command_that_starts_nothing_uses_an_outdated_installation(
+    checkout: Path, fake_venv: Path, words: str
 ) -> None:
     (fake_venv / "lib/python3.11/site-packages/ledgermq/local").mkdir(parents=True)
     shutil.copytree(sh.ROOT / "bin", checkout / "bin")
     script = shutil.copy(sh.ROOT / "fast-try.sh", checkout)
     assert sh.run(script, *words.split(), STORE_ROOT=checkout / "store").returncode == 0
-    assert installs(fake_venv) == (PLAIN if is_new else [])
+    assert installs(fake_venv) == []
     assert asked(fake_venv)[-1] == f"-P -m ledgermq {words}"
 
 

@@ -233,7 +233,6 @@ def test_responses_are_lost_before_an_outage_changes_the_leader() -> None:
 def test_a_command_line_without_a_service_keeps_the_faults_of_its_seed() -> None:
     field = SimpleNamespace(links={}, brokers=[None] * 3)
     nemesis = program._nemesis(Plan(("true",), 5), field, Aim(None, None, []), RunRecord(5, (), 0))
-    # As in 0.2.0.
     assert [kind.name for kind in nemesis._for_program] == [
         "store twice",
         "deliver again",

@@ -16,7 +16,7 @@ def test_the_longest_log_is_proposed_also_at_a_learner(peer):
         self_id="n0", group=(("n0", "n1"), ("n2",)), log=SimpleNamespace(last_term=1), last_index=5
     )
     comparison = LogComparison(core, pytest.fail, pytest.fail)
-    comparison.on_report(peer, ("127.0.0.1", 1), Report(1, 6, has_bootstrap=False))
+    comparison.on_report(peer, ("127.0.0.1", 1), Report(1, 6, False, (), (), False, 0))
     with pytest.raises(CallerError, match=f"restart {peer} with it"):
         comparison.decide([peer])
 
@@ -29,7 +29,7 @@ def test_entries_that_this_node_has_written_since_are_no_longer_log():
     comparison = LogComparison(core, lambda _: None, stops.append)
     comparison.decide([])
     core.log.last_term, core.last_index = 1001, 8
-    comparison.on_report("n1", ("127.0.0.1", 1), Report(1001, 7, has_bootstrap=False))
+    comparison.on_report("n1", ("127.0.0.1", 1), Report(1001, 7, False, (), (), False, 0))
     assert not stops
 
 
@@ -39,6 +39,6 @@ def test_copy_joins_nodes_that_were_bootstrapped_and_restarted():
     )
     events = []
     comparison = LogComparison(core, events.append, pytest.fail)
-    comparison.on_report("n1", ("127.0.0.1", 1), Report(1003, 9, has_bootstrap=False))
+    comparison.on_report("n1", ("127.0.0.1", 1), Report(1003, 9, False, (), (), False, 0))
     comparison.decide(["n1"])
     assert events == [Bootstrap(is_allowed=False)]

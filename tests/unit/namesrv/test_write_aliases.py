@@ -149,7 +149,7 @@ def test_topics_of_consumer_groups_have_no_aliases():
 
 def test_group_has_no_aliases_while_a_member_does_not_forward_sends():
     table = group()
-    table.register(reg(N2, 3), 1)  # a node of an older release
+    table.register(reg(N2, 3), 1)  # a node of Java
     assert alias_addresses(route(table)) == {}
     table.register(node("n2", 3), 2)
     assert len(alias_addresses(route(table))) == 2

@@ -17,7 +17,7 @@ MEMBER, EMPTY, LOST = Standing.MEMBER, Standing.EMPTY, Standing.LOST
 
 def greeting(store: str, stores: str = "abc", **more) -> Greeting:
     """The greeting of a node whose list names these stores, one letter each."""
-    fields = {"can_bind": True, "version": (1, 1), "stores": frozenset(stores)} | more
+    fields = {"version": (1, 1), "stores": frozenset(stores)} | more
     return Greeting(store, **fields)
 
 
@@ -154,8 +154,7 @@ def test_first_list_after_a_bootstrap_is_appended_even_without_a_new_store() -> 
 @pytest.mark.parametrize(
     ("third", "bootstraps", "binds"),
     [
-        pytest.param(greeting("c"), False, True, id="all know the rules"),
-        pytest.param(Greeting("c"), False, False, id="one runs a release"),
+        pytest.param(greeting("c"), False, True, id="all are up"),
         pytest.param(None, False, False, id="one is away"),
         pytest.param(None, True, True, id="one is given up"),
     ],
@@ -201,14 +200,11 @@ def test_two_stores_with_one_id_do_not_get_the_same_vote() -> None:
         assert m.sent(VoteReply)[0].granted is granted
 
 
-@pytest.mark.parametrize(("can_bind", "standing"), [(True, Standing.DAMAGED), (False, MEMBER)])
-def test_member_that_its_list_does_not_name_waits_to_be_bound(can_bind: bool, standing) -> None:
-    """The leader of a release would admit it again and again, and never list its store."""
+def test_member_that_its_list_does_not_name_waits_to_be_bound() -> None:
     m = node("xbc")
-    m.step(Greeted(N1, greeting("b", can_bind=can_bind)))
     m.receive(heartbeat(1))
-    assert m.core.standing is standing
-    assert m.core.greeting == Greeting("x", True, True, (1, 1), frozenset("abc"))
+    assert m.core.standing is Standing.DAMAGED
+    assert m.core.greeting == Greeting("x", True, (1, 1), frozenset("abc"))
 
 
 @pytest.mark.parametrize(
@@ -238,14 +234,3 @@ def test_learner_without_a_store_is_the_node_at_its_address(is_reached: bool) ->
     m.step(GroupChanged(VOTERS, (N3,), 1, BOUND))
     found = m.core.judge(N3, greeting("d"), is_reached=is_reached)
     assert found is (Verdict.ACCEPTED if is_reached else Verdict.REPLACED)
-
-
-@pytest.mark.parametrize(
-    ("standing", "verdict"), [(EMPTY, Verdict.ACCEPTED), (MEMBER, Verdict.REPLACED)]
-)
-def test_store_that_is_filled_keeps_a_leader_without_a_list(
-    standing: Standing, verdict: Verdict
-) -> None:
-    """0.2.0 filled the leader after a rollback, so only its log has the list of older stores."""
-    m = node("x" if standing is EMPTY else "a", standing=standing)
-    assert m.core.judge(N1, Greeting("y", can_bind=True), is_reached=True) is verdict

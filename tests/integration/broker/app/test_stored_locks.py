@@ -88,7 +88,7 @@ async def test_a_renewal_stores_the_lock_of_a_topic_that_is_created_again(rig):
 
 
 @pytest.mark.parametrize("rig", [Brokers], indirect=True)
-async def test_locks_from_before_an_older_leader_do_not_count(rig, monkeypatch):
+async def test_locks_from_before_a_leader_that_stores_none_do_not_count(rig, monkeypatch):
     monkeypatch.setattr("ledgermq.broker.state.order_locks.RECLAIM_MS", 600_000)
     with monkeypatch.context() as patch:
         patch.setattr(LockRows, "is_used", False)
@@ -100,7 +100,7 @@ async def test_locks_from_before_an_older_leader_do_not_count(rig, monkeypatch):
 
 
 @pytest.mark.parametrize("rig", [StandaloneBroker], indirect=True)
-async def test_an_idle_older_master_drops_the_locks(rig, monkeypatch):
+async def test_an_idle_master_that_stores_none_drops_the_locks(rig, monkeypatch):
     await rig.restart(kill=True)
     with monkeypatch.context() as patch:
         patch.setattr("ledgermq.broker.standalone.tables.PRIVATE", range(0))

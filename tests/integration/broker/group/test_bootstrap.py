@@ -274,14 +274,6 @@ async def test_node_gives_way_if_the_longer_log_has_the_flag_too(tmp_path: Path)
         assert len(await pull_all(group, "T")) == 1
 
 
-@pytest.mark.thorough
-async def test_log_of_a_released_node_may_be_longer(tmp_path: Path) -> None:
-    async with Brokers(tmp_path, nodes=3, started=1) as group:
-        group.apps["n0"].log._peers._server._report = lambda _: b""
-        with pytest.raises(CallerError, match=r"n0 at .* runs an older ledgermq"):
-            await group.start("n1", bootstrap=True)
-
-
 @pytest.mark.parametrize(
     "count",
     [1, pytest.param(3, marks=pytest.mark.thorough)],

@@ -37,9 +37,3 @@ async def test_status_has_peers_terms_and_leaders(tmp_path: Path) -> None:
         assert (newest.node, newest.term) == (status.node, status.term)
         assert newest.without_ms is not None
         assert newest.without_ms <= real_ms + 300
-
-
-def test_an_older_broker_has_unknown_values() -> None:
-    status = BrokerStatus({"dLegerSelfId": "n0"})
-    assert status.heard_ms is status.reached_at is status.terms is status.leaders is None
-    assert status.dropped_entries is status.drops is None

@@ -2,34 +2,24 @@
 
 import pytest
 
-from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
-from ledgermq.remoting.bodies.stats import BrokerConsumeStats, MessageQueue
-from ledgermq.remoting.client import RemotingClient
+from ledgermq.remoting.bodies.stats import BrokerConsumeStats
 from ledgermq.remoting.codes import RequestCode as Code
-from ledgermq.remoting.command import request, response
-from ledgermq.remoting.registry import ProcessorRegistry
+from ledgermq.remoting.command import request
 from tests.support.requests import topic_request
 from tests.support.standalone import StandaloneBroker
 
-INFO = ConsumerRunningInfo(mq_table={MessageQueue(topic="T"): ProcessQueueInfo(commit_offset=1)})
 OFFSET = {"consumerGroup": "G", "topic": "T", "queueId": "0", "commitOffset": "0"}
 QUESTIONS = {
     Code.GET_TOPIC_STATS_INFO: {"topic": "T"},
     Code.GET_CONSUME_STATS: {"consumerGroup": "G"},
     Code.GET_BROKER_CONSUME_STATS: {"isOrder": "false"},
-    Code.GET_CONSUMER_RUNNING_INFO: {"consumerGroup": "G", "clientId": "old"},
 }
 
 
 @pytest.fixture
 async def broker(tmp_path):
-    # Older Python consumers respond with keys that are strings.
-    consumer = ProcessorRegistry()
-    consumer.add(Code.GET_CONSUMER_RUNNING_INFO, lambda *_: response(0, body=INFO.encode()))
-    running = StandaloneBroker(tmp_path)
-    running.client = RemotingClient(consumer)
-    async with running:
+    async with StandaloneBroker(tmp_path) as running:
         await running.create_topic("T")
         await running.create_group("G")
         await running.done(Code.UPDATE_CONSUMER_OFFSET, OFFSET)
@@ -53,7 +43,6 @@ async def test_form_of_the_keys(broker, language, version, start):
         question.language, question.version = language, version
         body = (await broker.ask(question)).body
         assert start in body, code
-    assert ConsumerRunningInfo.decode(body) == INFO
 
 
 async def test_317_includes_queues_that_are_only_written(broker):

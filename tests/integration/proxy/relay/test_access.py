@@ -87,8 +87,8 @@ async def test_mqproxy_with_accounts_does_not_lead_to_open_brokers(tmp_path):
 
 
 @pytest.mark.thorough
-async def test_broker_of_an_older_release_gets_no_request(tmp_path):
+async def test_broker_of_java_gets_no_request(tmp_path):
     async with Brokers(tmp_path, name_servers=1) as group:
         del (await group.leader())._listener._registry._handlers[RequestCode.RELAY_HELLO]
         async with relaying(await group.name_server()) as relayed:
-            assert "Upgrade that server" in (await relayed.ask(send_request("T"))).remark
+            assert "Replace it by ledgermq" in (await relayed.ask(send_request("T"))).remark

@@ -24,7 +24,7 @@ def test_stored_attribute_counts_only_after_it_is_set_again() -> None:
     expiry = metadata.expiry
     assert expiry.hours("T") == 0
     assert expiry.ignores(topic(1))
-    assert b"expiry" not in metadata.dump()  # older releases can still read the snapshot
+    assert b"expiry" not in metadata.dump()
     applied(TimedTopicPut(topic(1)), TopicPut(topic(1)), metadata=metadata)
     assert expiry.hours("T") == 1
     assert not expiry.ignores(topic(1))

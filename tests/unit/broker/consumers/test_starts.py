@@ -1,0 +1,36 @@
+"""The order of the rules for a consumer group's start."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from ledgermq.broker.consumers.starts import Accepts, Moment, start_of
+from ledgermq.broker.state.hidden_rows import OPENED_ID, SUBSCRIBED_ID
+
+SUBSCRIBED, OPENED = {SUBSCRIBED_ID: 5}, {SUBSCRIBED_ID: 5, OPENED_ID: 1}
+ALL, NOTHING = Accepts(), Accepts(opened=False, young=False, subscribed=False)
+
+
+@pytest.mark.parametrize(
+    ("facts", "rows", "accepts", "expected"),
+    [
+        pytest.param("", {}, ALL, None, id="no rule applies"),
+        pytest.param("stale trimmed", OPENED, NOTHING, 7, id="a stale mark overrules all"),
+        pytest.param("young", OPENED, ALL, Moment(5, True), id="opened precedes young"),
+        pytest.param("young", OPENED, Accepts(opened=False), 0, id="opened is declined"),
+        pytest.param("young", SUBSCRIBED, ALL, 0, id="young precedes subscribed"),
+        pytest.param("young trimmed", {}, ALL, None, id="a trimmed queue is not young"),
+        pytest.param("young", SUBSCRIBED, Accepts(young=False), Moment(5), id="young is declined"),
+        pytest.param("", SUBSCRIBED, Accepts(subscribed=False), None, id="subscribed is declined"),
+    ],
+)
+def test_start(facts, rows, accepts, expected):
+    node = SimpleNamespace(
+        stale_offsets=SimpleNamespace(has_mark=lambda *_: "stale" in facts),
+        query_offset=lambda _group, _topic, row: rows.get(row),
+    )
+    reader = SimpleNamespace(
+        known_first_offset=lambda *_: 7 * ("trimmed" in facts),
+        first_in_memory=lambda *_: "young" in facts,
+    )
+    assert start_of(node, reader, ("G", "T", 0), accepts) == expected
