@@ -13,7 +13,7 @@ from typing import Final
 
 from ledgermq.base.config import values as v
 from ledgermq.base.config.keys import key, keys_of
-from ledgermq.base.config.properties import DEFAULT, Property, parse_all
+from ledgermq.base.config.properties import DEFAULT, NOT_UTF8, Property, check_utf8, parse_all
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.addresses import (
     checked_address,
@@ -47,6 +47,10 @@ _TLS_NAMES: Final = {
 }
 # JSON may start with comments. With "#" it is invalid, but must not pass for a properties file.
 _JSON_START: Final = re.compile(r"(?:\s|(?://|#).*+)*+(?:\{|/\*)")
+# A comment, or else a quoted text or a single character.
+_JSON_PART: Final = re.compile(
+    r"""(?://|#).*|/\*(?s:.*?)\*/|(?P<value>(["'])(?:\\.|(?!\2).)*+\2?|.)"""
+)
 
 
 def check_mode(mode: str) -> None:
@@ -335,6 +339,9 @@ def parse(text: str, source: str) -> tuple[list[Property], list[str]]:
 
 def _parse_json(text: str, source: str) -> list[Property]:
     """Parse JSON as upstream's fastjson does: with comments, and keys in any case."""
+    for found in _JSON_PART.finditer(text):
+        if found["value"] and NOT_UTF8.search(found[0]):
+            check_utf8(found[0], source, _line(text, found.start()))
     try:
         values = fastjson.loads(text)
     except fastjson.FastJsonError as e:
