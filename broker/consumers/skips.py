@@ -9,13 +9,12 @@ replay, or an hour after the last skip.
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple, assert_never
-from zlib import crc32
 
 from ledgermq.base import budget
 from ledgermq.base.budget import sweep
 from ledgermq.base.errors import PeerError
 from ledgermq.base.last_entries import LastEntries
-from ledgermq.broker.filter.conflict import Selector, includes
+from ledgermq.broker.filter.conflict import HASHES, Selector, hash_of, includes
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.group_events import (
@@ -37,8 +36,6 @@ _REPORTED_MS: Final = 3_600_000
 _SUSPENDED_MS: Final = 300_000
 # A suspension is void if the last members leave within this time: the whole group has stopped.
 _STOP_MS: Final = 10_000
-# A follower's report is a time with a hash in its low bits.
-_HASHES: Final = 1 << 20
 _CLOCK_ERROR_MS: Final = 1000
 _MAX_ENTRIES: Final = 10_000
 
@@ -130,9 +127,7 @@ class SkipReports:
     # --- filters ------------------------------------------------------------------------------
 
     def _hash(self, selector: Selector) -> int:
-        text = repr(selector if isinstance(selector, str) else sorted(selector))
-        found = crc32(text.encode()) % (_HASHES - 1) + 1
-        self._by_hash.put(found, selector)
+        self._by_hash.put(found := hash_of(selector), selector)
         return found
 
     def _includes(self, wide: int, narrow: int) -> bool:
@@ -164,7 +159,7 @@ class SkipReports:
 
     def reported(self, group: str, topic: str, row: int, value: int) -> None:
         """Record the report of a follower."""
-        self._add(group, topic, *(divmod(value, _HASHES) if row == SKIP_REPORT_ID else (value, 0)))
+        self._add(group, topic, *(divmod(value, HASHES) if row == SKIP_REPORT_ID else (value, 0)))
 
     def _add(self, group: str, topic: str, stored_ms: int, unwanted_by: int) -> None:
         if topic not in self._engine.metadata.topics:
@@ -208,7 +203,8 @@ class SkipReports:
 
     def _report(self, place: _Place) -> None:
         own = self._unreported[place]
-        rows = {SKIP_REPORT_ID: own.first_ms * _HASHES + own.unwanted_by}
+        # The report is a time with a hash in its low bits.
+        rows = {SKIP_REPORT_ID: own.first_ms * HASHES + own.unwanted_by}
         if self._forward:
             self._forward(*place, rows)
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from ledgermq.base.errors import PeerError
 from ledgermq.remoting.message import PropertyName, java_hash
@@ -13,6 +14,7 @@ from .sql import Filter, compile_filter
 Selector = frozenset[str] | str
 ALL: Final[Selector] = ""
 NOTHING: Final[Selector] = frozenset()
+HASHES: Final = 1 << 20
 
 
 @lru_cache(maxsize=4096)
@@ -23,6 +25,13 @@ def selector_of(expression: str | None, kind: str | None) -> Selector:
         return text
     tags = frozenset(filter(None, map(str.strip, text.split("||"))))
     return tags if tags and "*" not in tags else ALL
+
+
+@lru_cache(maxsize=4096)
+def hash_of(selector: Selector) -> int:
+    """Return the number by which stored rows name a filter; it is above 0 and below `HASHES`."""
+    text = repr(selector if isinstance(selector, str) else sorted(selector))
+    return crc32(text.encode()) % (HASHES - 1) + 1
 
 
 def _compiled(selector: Selector) -> Filter:

@@ -35,21 +35,22 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     Kind.SKIPPED_MESSAGES: (
         "has skipped messages of {topic} that one of its members wanted",
         "Its members had different filters within the last hour, as in a deploy",
-        "To prevent this: mqadmin updateSubGroup -c CLUSTER -g {group} --attributes"
-        " +filter.conflict=wait. To get them, run this once all members have the new filter; it"
-        " also repeats all later messages of {topic}: mqadmin resetOffsetByTime -g {group} -t"
-        " {topic} -f false -s {since_ms}",
+        "To let members wait for all filters without a limit: mqadmin updateSubGroup -c CLUSTER"
+        " -g {group} --attributes +filter.conflict=wait. To get the messages, run this once all"
+        " members have the new filter; it also repeats all later messages of {topic}: mqadmin"
+        " resetOffsetByTime -g {group} -t {topic} -f false -s {since_ms}",
     ),
     Kind.FILTER_WAIT: (
         "waits in {topic} for a member with another filter",
-        "With filter.conflict=wait, a member stops at a message that only other members want",
+        "A member stops at a message that only members with a newer filter want, for up to ten"
+        " minutes. With filter.conflict=wait, it waits for any filter without a limit",
         "Finish the deploy, so that all members have the same filter. Give different programs"
         " different groups",
     ),
     Kind.DIFFERENT_SUBSCRIPTIONS: (
         "subscribe differently",
-        "All members share the queues, so each loses the messages that another one gets. With"
-        " filter.conflict=wait, these messages wait instead",
+        "All members share the queues, so each loses the messages that another one gets. These"
+        " wait in the first ten minutes of a newer filter, or with filter.conflict=wait",
         "Give each kind of consumer a group of its own",
     ),
     Kind.UNREADABLE_QUEUE: (

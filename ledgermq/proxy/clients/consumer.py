@@ -78,7 +78,7 @@ class Consumer(Client):
         super().__init__(client_id, traits, group, shared)
         self.calls = shared.upstream.calls
         self.subscriptions: dict[str, Subscription] = {}
-        self.is_ordered = self.is_bulky = self.has_sent_names = False
+        self.is_ordered = self.is_bulky = self.has_sent_names = self._has_received = False
         self.kind = self.largest_batch = 0
         self._names: SubscribedNames | None = None
         self.created_ms = wall_ms()
@@ -96,6 +96,11 @@ class Consumer(Client):
     def upgrade(self) -> str:
         """See `Traits.upgrade`, which concerns only push consumers."""
         return self.traits.upgrade if self.kind in (PUSH, LITE_PUSH) else ""
+
+    @property
+    def never_popped(self) -> bool:
+        """Whether it is a simple consumer whose program has asked this mqproxy for no message."""
+        return not self._has_received and self.kind not in (PUSH, LITE_PUSH)
 
     @property
     def would_lose_assignment(self) -> bool:
@@ -124,6 +129,12 @@ class Consumer(Client):
             check_topic_count(len(self.subscriptions) + added)
             self.subscriptions |= new
             self.shared.roster.register(self)
+
+    def note_receive(self) -> None:
+        """Tell the brokers at its first receive that its filters count."""
+        if self.never_popped and not self.is_closed:
+            self.shared.roster.register(self)
+        self._has_received = True
 
     def names_in(self, topic: str) -> SubscribedNames:
         """Return the names of a lite consumer, which has one topic."""

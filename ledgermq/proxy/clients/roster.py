@@ -54,6 +54,10 @@ class Member(Protocol):
     def upgrade(self) -> str:
         """See `ConsumerData.lmq_upgrade`."""
 
+    @property
+    def never_popped(self) -> bool:
+        """See `ConsumerData.lmq_never_popped`."""
+
     def serve(self, connection: Connection, command: RemotingCommand) -> HandlerResult:
         """Handle a broker's request."""
 
@@ -225,6 +229,7 @@ class Roster:
             consume_from_where="CONSUME_FROM_LAST_OFFSET",
             subscription_data_set=[s.to_data() for s in consumer.subscriptions.values()],
             lmq_upgrade=consumer.upgrade or None,
+            lmq_never_popped=consumer.never_popped or None,
         )
         body = HeartbeatData(
             client_id=consumer.id, consumer_data_set=[data], lmq_release=RELEASE

@@ -16,7 +16,7 @@ PRIORITY_FACTOR: Final = "priority.factor"
 # What an ordered pop of a consumer group leases: a whole "queue", or single keys.
 ORDER_BY, BY_KEY = "order.by", "key"
 # Whether a message that only other members want makes a member "wait", or it may "skip" it.
-FILTER_CONFLICT, WAIT = "filter.conflict", "wait"
+FILTER_CONFLICT, WAIT, SKIP = "filter.conflict", "wait", "skip"
 # Further attributes: how long its messages may wait, and whether its problems are ignored.
 MAX_WAIT: Final = "health.max.wait"
 MUTED: Final = "health.muted"
@@ -82,11 +82,6 @@ class SubscriptionGroupConfig(Body):
     attributes: dict[str, str] = {}
     group_retry_policy: GroupRetryPolicy | None = None
     subscription_data_set: list[SimpleSubscriptionData] | None = None
-
-    @property
-    def waits_for_filters(self) -> bool:
-        """Whether no member skips a message that another one wants."""
-        return self.attributes.get(FILTER_CONFLICT) == WAIT
 
     @property
     def is_ordered_by_key(self) -> bool:

@@ -59,7 +59,7 @@ class ConsumerData(Body):
         lmq_upgrade: ledgermq; the release that this gRPC client needs to keep order at a shutdown.
         lmq_has_polled: ledgermq; whether the program of a `PullConsumer` has called `poll`.
         lmq_has_sought: ledgermq; it has called `seek` for a queue since its last commit.
-        lmq_never_popped: ledgermq; the program of a `SimpleConsumer` has asked for no message yet.
+        lmq_never_popped: ledgermq; the program of a simple consumer has asked for no message yet.
     """
 
     group_name: str = ""
