@@ -28,15 +28,18 @@ class OffsetMsgId(NamedTuple):
 
 
 @lru_cache(maxsize=4096)
+def born_address(address: str) -> str:
+    """Return a client's address as records have it: of 'client via ip:port', the relay's."""
+    return address.rpartition(" via ")[2]
+
+
 def pack_host(address: str) -> bytes:
     """Pack 'ip:port' or '[ip6]:port' as in records: 4 or 16 bytes of IP, 4 bytes of port.
-
-    Of an unverified address, 'client via ip:port', it packs the relay's.
 
     Raises:
         PeerError: not an IP address and a port.
     """
-    ip, _, port = address.rpartition(" via ")[2].rpartition(":")
+    ip, _, port = born_address(address).rpartition(":")
     try:
         return ip_address(ip.strip("[]")).packed + _PORT.pack(int(port))
     except (ValueError, struct.error) as e:
