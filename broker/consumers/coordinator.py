@@ -92,7 +92,7 @@ class Coordinator(BrokerService):
         self.manager = ClientManager(clients, node, config, self._members_changed)
         self.locks = OrderLocks(LockRows(node, engine.terms))
         self._lock_life = LockLife(self.locks, engine, clients)
-        self._moments = LatestMoments(engine, clients)
+        self.moments = LatestMoments(engine, clients)
         self.resets = PendingResets(clients, pulls.wake_topic)
         self.finished = FinishedNotes()
         self.layouts = Layouts(
@@ -120,7 +120,7 @@ class Coordinator(BrokerService):
             popped,
             self.finished,
             self.layouts,
-            self._moments,
+            self.moments,
             self.skips,
             self.filters,
             self.lite,
@@ -142,7 +142,7 @@ class Coordinator(BrokerService):
         if self.clients.member(event.group, connection):
             self.publish(event)
         else:  # it has left meanwhile, but its "latest" still counts
-            self._moments.apply(event)
+            self.moments.apply(event)
 
     def _members_changed(self, change: HeartbeatChange) -> None:
         for event in change.left:

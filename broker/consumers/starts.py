@@ -17,11 +17,13 @@ class Accepts(NamedTuple):
         opened: start at the moment when a `PullConsumer` of the group was opened.
         young: start at 0 while the queue's first message is in memory, as RocketMQ does.
         subscribed: start at the moment when the first member subscribed; see `latest.py`.
+        first: without such a moment, start at the first message.
     """
 
     opened: bool = True
     young: bool = True
     subscribed: bool = True
+    first: bool = False
 
 
 class Moment(NamedTuple):
@@ -47,4 +49,6 @@ def start_of(
         return Moment(ms, is_opened=True)
     if accepts.young and not first and reader.first_in_memory(topic, queue_id):
         return 0
-    return Moment(ms) if ms and accepts.subscribed else None
+    if ms:
+        return Moment(ms) if accepts.subscribed else None
+    return first if accepts.first else None

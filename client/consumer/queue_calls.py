@@ -61,9 +61,14 @@ class QueueCalls(LeaderCalls):
     # --- offsets ------------------------------------------------------------------------------
 
     async def committed(
-        self, queue: MessageQueue, timeout_ms: int, *, or_latest: bool = False
+        self,
+        queue: MessageQueue,
+        timeout_ms: int,
+        *,
+        or_latest: bool = False,
+        or_first: bool = False,
     ) -> int | None:
-        """Return the group's committed offset; else None, or that of "latest" if asked."""
+        """Return the group's committed offset; else None, or see `QueryConsumerOffsetRequest`."""
         header = QueryConsumerOffsetRequest(
             consumer_group=self._group,
             topic=queue.topic,
@@ -71,6 +76,7 @@ class QueueCalls(LeaderCalls):
             # Otherwise brokers return 0 for a queue whose first message is recent.
             set_zero_if_not_found=False,
             or_latest=or_latest or None,
+            or_first=or_first or None,
         )
         try:
             reply = await self.ask(

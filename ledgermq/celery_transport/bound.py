@@ -64,7 +64,9 @@ class BoundQueue:
             try:
                 topics = {await link.catalog.common(name): tags for name, tags in sources.items()}
                 kept = topic_of(KEPT, link.target.virtual_host)
-                async with SimpleConsumer(group, topics, timeout=SEND_S, **link.options) as reader:
+                async with SimpleConsumer(
+                    group, topics, start="latest", timeout=SEND_S, **link.options
+                ) as reader:
                     tried.set()
                     while True:
                         for message in await reader.receive(timeout=_POLL_S):

@@ -50,7 +50,15 @@ class Deploy(AsyncExitStack):
     async def set_group(self, attributes: str) -> None:
         assert not (await self.ask(group_request("G", attributes.strip(",")))).code
 
-    async def join(self, kind: str, tags: str, *, sql: bool = False, fails: bool = False) -> Any:
+    async def join(
+        self,
+        kind: str,
+        tags: str,
+        *,
+        sql: bool = False,
+        fails: bool = False,
+        start: str | None = "latest",
+    ) -> Any:
         """Start a member; a failing one fails the first delivery of each message."""
 
         def handle(message: MessageExt) -> None:
@@ -61,7 +69,7 @@ class Deploy(AsyncExitStack):
         make, options, _ = KINDS[kind]
         text = " OR ".join(f"TAGS = '{tag}'" for tag in tags.split()) if sql else None
         topics = "T" if sql else {"T": tags.replace(" ", "||")}
-        member = await make("G", topics, self.where, sql=text, **options).start()
+        member = await make("G", topics, self.where, sql=text, start=start, **options).start()
         self.callback(asyncio.create_task(member.run(handle)).cancel)
         self.push_async_callback(member.close)
         return member
@@ -96,7 +104,8 @@ class Deploy(AsyncExitStack):
 def heartbeat(tags: str = "*", client_id: str = "classic", **fields: Any) -> RemotingCommand:
     """That of a classic push consumer."""
     wanted = [SubscriptionData(topic="T", sub_string=tags)]
-    data = ConsumerData(group_name="G", subscription_data_set=wanted, **fields)
+    fields.setdefault("group_name", "G")
+    data = ConsumerData(subscription_data_set=wanted, **fields)
     body = HeartbeatData(client_id=client_id, consumer_data_set=[data]).encode()
     return request(RequestCode.HEART_BEAT, body=body)
 

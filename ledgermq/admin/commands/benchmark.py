@@ -205,7 +205,7 @@ async def _consume(
     from ledgermq.client.consumer.push_consumer import Consumer  # noqa: PLC0415 (slow to import)
 
     count = 0
-    async with Consumer(group, topic, where) as consumer:
+    async with Consumer(group, topic, where, start="latest") as consumer:
         async for message in consumer:
             measures.add(wall_ms() - message.born_timestamp_ms)
             count += 1

@@ -4,13 +4,19 @@ from .base import Header, Int32, Int64
 
 
 class QueryConsumerOffsetRequest(Header):
-    """Code 14. With ledgermq's `or_latest`, a group without an offset gets that of "latest"."""
+    """Code 14.
+
+    Attributes:
+        or_latest: ledgermq; a group without an offset gets that of "latest".
+        or_first: ledgermq, with `or_latest`; the topic's first group gets the first offset.
+    """
 
     consumer_group: str
     topic: str
     queue_id: Int32
     set_zero_if_not_found: bool | None = None
     or_latest: bool | None = None
+    or_first: bool | None = None
 
 
 class UpdateConsumerOffsetRequest(Header):

@@ -22,6 +22,8 @@ ALL, NOTHING = Accepts(), Accepts(opened=False, young=False, subscribed=False)
         pytest.param("young trimmed", {}, ALL, None, id="a trimmed queue is not young"),
         pytest.param("young", SUBSCRIBED, Accepts(young=False), Moment(5), id="young is declined"),
         pytest.param("", SUBSCRIBED, Accepts(subscribed=False), None, id="subscribed is declined"),
+        pytest.param("trimmed", {}, Accepts(first=True), 7, id="the first group gets all"),
+        pytest.param("", SUBSCRIBED, Accepts(first=True), Moment(5), id="a moment precedes that"),
     ],
 )
 def test_start(facts, rows, accepts, expected):
