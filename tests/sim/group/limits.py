@@ -59,6 +59,19 @@ _SMALL = {
     "broker.requests.send.waiting_sends._MAX_BATCH": _COUNTS,
     "broker.state.offset_buffer._GROUPS_AT_ONCE": _COUNTS,
 }
+# A row's name seeds its draw, so it stays when its module moves. These are the present modules.
+_MOVED = {
+    "broker.delivery.inherited_retries": "broker.consumers.inherited_retries",
+    "broker.delivery.pop_notes": "broker.delivery.pop.pop_notes",
+    "broker.delivery.redelivery": "broker.delivery.pop.redelivery",
+    "broker.delivery.transaction_ends": "broker.delivery.transactions.transaction_ends",
+    "broker.delivery.transactions": "broker.delivery.transactions.transactions",
+    "broker.delivery.unread": "broker.delivery.pop.unread",
+    "broker.requests.pop.ack_batcher": "broker.consumers.ack_batcher",
+    "broker.requests.pull.long_polling": "broker.consumers.long_polling",
+    "broker.requests.send.recent_sends": "broker.sends.recent_sends",
+    "broker.requests.send.waiting_sends": "broker.sends.waiting_sends",
+}
 
 
 def drawn_limits(seed: int, settings: RunSettings) -> Iterator[tuple[object, str, object]]:
@@ -75,4 +88,4 @@ def drawn_limits(seed: int, settings: RunSettings) -> Iterator[tuple[object, str
         rng = Random(f"{seed} {path}")  # a new row does not change the others
         if rng.random() < 1 / 3:
             module, _, name = path.rpartition(".")
-            yield import_module(f"ledgermq.{module}"), name, rng.choice(values)
+            yield import_module(f"ledgermq.{_MOVED.get(module, module)}"), name, rng.choice(values)
