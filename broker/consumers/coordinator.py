@@ -121,6 +121,7 @@ class Coordinator(BrokerService):
             self.finished,
             self.layouts,
             self._moments,
+            self.watch.holds,
             self.skips,
             self.filters,
             self.lite,

@@ -220,6 +220,9 @@ class TablesCopier:
         groups = await ask(
             client, address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, SubscriptionGroupTable
         )
+        # A full slave gets no further log, so only these can end its holds.
+        node.masters_offsets = offsets
+        node.masters_begin_pos = whole_number(figures.table.get("commitLogMinOffset", ""))
         offsets = self._covered(offsets, whole_number(figures.table.get("commitLogMaxOffset", "")))
         node.adopt(changes(node.metadata, Tables(topics, groups, offsets), here))
 

@@ -8,6 +8,7 @@ import math
 from typing import Final, NamedTuple, Self
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.dledger.raft.disks import DiskReport
 
 # Copies may fill the disk up to this percentage. The rest is for pop notes, offsets and snapshots.
 COPY_PERCENT: Final = 98
@@ -73,30 +74,31 @@ class DiskLimits(NamedTuple):
         )
 
 
-def reported_percent(config: BrokerConfig, use: DiskUse, limits: DiskLimits) -> int:
-    """Return the use that a node reports to its leader; 100 if the disk refuses sends.
+def report_of(config: BrokerConfig, use: DiskUse, limits: DiskLimits, unfreed: int) -> DiskReport:
+    """Return what a node reports to its leader; `unfreed` bytes of removed files are still used.
 
-    The leader compares it with the configured percentages. So it exceeds one only if the disk has
-    passed that limit, and is rounded up.
+    The leader compares the percentage with the configured ones. So it exceeds one only if the disk
+    has passed that limit, and is rounded up.
     """
     forced = config.disk_space_clean_forcibly_percent
     if use.free < limits.full:
-        return 100
+        return DiskReport(is_full=True, is_unfreed=unfreed > 0, percent=100)
+    use = DiskUse(use.used - unfreed, use.free + unfreed)
     if use.free < limits.forced:
-        return forced + math.ceil(100 * (limits.forced - use.free) / use.size)
+        return DiskReport(percent=forced + math.ceil(100 * (limits.forced - use.free) / use.size))
     highest = forced if use.free < limits.low else min(forced, config.disk_max_used_percent)
-    return min(math.ceil(100 * use.used / use.size), highest)
+    return DiskReport(percent=min(math.ceil(100 * use.used / use.size), highest))
 
 
-def reported_excess(config: BrokerConfig, percent: int, log_bytes: int) -> int:
-    """Return the fewest bytes that a node with this report must free; 0 if it has room.
+def reported_excess(config: BrokerConfig, report: DiskReport, log_bytes: int) -> int:
+    """Return the fewest bytes that a node with this report must free; 0 if that would not help.
 
     The size of its disk is unknown, but is at least that of the log.
     """
-    over = percent - config.disk_space_clean_forcibly_percent
-    if percent >= 100:
+    over = report.percent - config.disk_space_clean_forcibly_percent
+    if report.is_full:
         limits = DiskLimits.of(config, DiskUse(log_bytes, 0))
-        return max(limits.forced - limits.full, 1)
+        return 0 if report.is_unfreed else max(limits.forced - limits.full, 1)
     return (over - 1) * log_bytes // 100 + 1 if over > 0 else 0
 
 

@@ -16,8 +16,6 @@ from .disk_gauge import DiskGauge
 
 log = logging.getLogger(__name__)
 
-_MAX_BYTES: Final = 64 << 20
-_SHARE_OF_DISK: Final = 1 / 256
 _BLOCK_BYTES: Final = 1 << 20
 
 
@@ -35,23 +33,14 @@ class SpareFile:
         gauge.listeners.append(self._measured)
 
     def _measured(self) -> None:
-        if self.is_needed or (self._is_due and not self._has_failed):
+        if self._gauge.is_exhausted or (self._is_due and not self._has_failed):
             self._gauge.hurry()
 
     @property
     def _is_due(self) -> bool:
         gauge = self._gauge
-        has_room = gauge.use.free - self._size > gauge.limits.copies
+        has_room = gauge.use.free - gauge.last_bytes > gauge.limits.copies
         return not gauge.spare_bytes and gauge.log_bytes > self._file_bytes and has_room
-
-    @property
-    def _size(self) -> int:
-        return min(int(self._gauge.use.size * _SHARE_OF_DISK), self._file_bytes, _MAX_BYTES)
-
-    @property
-    def is_needed(self) -> bool:
-        """Whether the disk has less room than the file would free."""
-        return self._gauge.is_full and self._gauge.use.free < self._size
 
     def release(self) -> None:
         """Delete the file; call it only if the rules allow the removal of a log file."""
@@ -65,7 +54,7 @@ class SpareFile:
         """Write the file if it is missing or incomplete, and the disk has room."""
         if not self._is_due:
             return
-        thread, size = self._host.threads(1, "spare"), self._size
+        thread, size = self._host.threads(1, "spare"), self._gauge.last_bytes
         try:
             await finish_in_thread(thread, self._write, size)
             self._gauge.spare_bytes, self._has_failed = size, False

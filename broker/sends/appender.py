@@ -167,6 +167,8 @@ class SendAppender:
             rejection := layout_rejection(header, layout, layouts.routes, oneway=command.is_oneway)
         ):
             return rejection
+        if error := self._node.refuse_send(header.topic):  # also for delayed and half messages
+            return response(error.code, error.remark)
         return retired_rejection(layouts.stored.broker_name, known)
 
 

@@ -13,6 +13,7 @@ from ledgermq.base.override import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
+from ledgermq.broker.log.disk_gauge import DiskGauge
 from ledgermq.broker.log.node import BrokerNode, busy
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.record_builder import RecordBuilder
@@ -84,7 +85,7 @@ class StandaloneNode(BrokerNode):
         appends: StandaloneAppends,
         copies: Copies,
         records: RecordBuilder,
-        refuses: Callable[[Append], str | None],
+        gauge: DiskGauge,
         on_change: Callable[[Change], None],
         on_failure: Callable[[Exception], None],
     ) -> None:
@@ -97,7 +98,7 @@ class StandaloneNode(BrokerNode):
             appends: the log.
             copies: what slaves have; a SYNC_MASTER waits for them.
             records: builds records.
-            refuses: returns why no message is accepted now, or None.
+            gauge: decides which messages the disk refuses.
             on_change: is called when the metadata changed.
             on_failure: the node must stop.
         """
@@ -118,7 +119,7 @@ class StandaloneNode(BrokerNode):
         self._copies = copies
         self._tables = tables
         self._appends = appends
-        self._refuses = refuses
+        self.gauge = gauge
         self._on_change = on_change
         self._on_failure = on_failure
         self._files: TopicFiles | None = None
@@ -180,7 +181,7 @@ class StandaloneNode(BrokerNode):
     def _refuse_all(self, kind: Append = Append.WAITING) -> PeerError | None:
         if self._copies.waiting_count >= self._config.send_queue_capacity:
             return busy()
-        reason = self._refuses(kind) if self.ready else "this broker stops"
+        reason = self.gauge.refusal(kind) if self.ready else "this broker stops"
         return PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, reason) if reason else None
 
     # --- metadata -----------------------------------------------------------------------------

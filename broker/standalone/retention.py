@@ -14,15 +14,10 @@ from typing import Protocol
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.disk_gauge import DiskGauge, ReadDisks
-from ledgermq.broker.log.engine import BeforeRemoval, keep_nothing
-from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
-from ledgermq.broker.log.retention_rules import (
-    REQUESTED_CHECKS,
-    AgeClock,
-    RetentionRules,
-    local_hour,
-)
-from ledgermq.broker.log.spare_file import SpareFile
+from ledgermq.broker.log.engine import BeforeRemoval, FindUnread, hold_nothing, keep_nothing
+from ledgermq.broker.log.forced_removal import Excess
+from ledgermq.broker.log.retention_base import RetentionBase
+from ledgermq.broker.log.retention_rules import AgeClock, LogFile, local_hour
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments, translated_error
 
@@ -62,15 +57,12 @@ class ReadsUnderWay:
         return base in self._counts
 
 
-class Retention:
+class Retention(RetentionBase):
     """Checks the files every `cleanResourceInterval`, and at once if the disk needs room.
 
     It removes the oldest file first and applies the rules again after each one, so that forced
     removal stops once there is room. A file that is being read stays until the next check, for at
     most `destroyMapedFileIntervalForcibly`; then it is emptied, and the read gets no more bytes.
-
-    Attributes:
-        gauge: use of the disk.
     """
 
     def __init__(
@@ -87,6 +79,7 @@ class Retention:
         on_stop: Callable[[Exception], None],
         reads: ReadsUnderWay,
         before_removal: BeforeRemoval = keep_nothing,
+        find_unread: FindUnread = hold_nothing,
         flushed: Callable[[], Awaitable[None]] | None = None,
         last_store_ms: int = 0,
         mtime_ms: Callable[[int], int] | None = None,
@@ -106,7 +99,7 @@ class Retention:
             on_begin_moved: is called with the new begin of the log.
             on_stop: the node must stop, for this reason.
             reads: current reads of the log.
-            before_removal: see `EngineEvents`.
+            before_removal, find_unread: see `EngineEvents`.
             flushed: waits until the log is on disk up to its present end.
             last_store_ms: see `AgeClock`.
             mtime_ms: returns the time of the last write, in ms since 1970, to the file that starts
@@ -114,36 +107,30 @@ class Retention:
             hour_of: ms since 1970 -> hour of the day, local.
             pause: waits for a number of seconds.
         """
-        self._rules = RetentionRules.of(config)
-        self.gauge = DiskGauge(config, read_disks, log_bounds, host.mono_ms)
+        super().__init__(
+            config,
+            host,
+            DiskGauge(config, read_disks, log_bounds, host.mono_ms),
+            AgeClock(host.wall_ms, host.mono_ms, last_store_ms),
+            find_unread=find_unread,
+            hour=lambda: hour_of(host.wall_ms()),
+        )
         self.gauge.watch(commit_log.segments)
         self.gauge.listeners.append(self._measured)
         self._log = commit_log
-        self._config = config
-        self._host = host
-        self._clock = AgeClock(host.wall_ms, host.mono_ms, last_store_ms)
         self._dispatched = dispatched
         self._save_soon = save_soon
-        self._log_bounds = log_bounds
-        self._forced = ForcedRemoval()
-        self._spare = SpareFile(config, host, self.gauge)
         self._on_begin_moved = on_begin_moved
         self._on_stop = on_stop
         self._reads = reads
         self._before_removal = before_removal
         self._flushed = flushed
         self._mtime_ms = mtime_ms or self._file_time_ms
-        self._hour_of = hour_of
         self._pause = pause
         # Both concern the oldest file, and are times of the steady clock.
         self._retry_ms = 0
         self._read_since_ms: int | None = None
         self._task: asyncio.Task[None] | None = None
-        self._requested_checks = 0
-
-    def remove_expired(self) -> None:
-        """Let the next checks remove expired files at any hour."""
-        self._requested_checks = REQUESTED_CHECKS
 
     def start(self) -> None:
         """Measure the disk now; check the files after each interval."""
@@ -169,47 +156,37 @@ class Retention:
         """
         self.gauge.measure()
         await self._spare.renew()
-        self._rules = RetentionRules.of(self._config)
-        at_any_hour = self._requested_checks > 0
-        self._requested_checks -= at_any_hour and is_regular
-        for _ in range(self._rules.max_files):
-            own = self.gauge.unfreed.still_needed(self.gauge.excess)
-            excess = Excess(own, 0, self._log_bounds()[1])
-            needed = self._forced.needed_bytes(excess, self._host.mono_ms(), is_pending=False)
-            base = self._due(needed, at_any_hour=at_any_hour)
-            if base is None:
+        gauge, segments = self.gauge, self._log.segments
+        for _ in range(self._config.delete_file_batch_max):
+            excess = Excess(gauge.needed_bytes, 0, gauge.end_pos)
+            needed = self._forced.needed_bytes(excess, self._mono_ms(), is_pending=False)
+            base, is_low = min(segments.bases, default=0), gauge.use.free < gauge.limits.low
+            bases = segments.bases[:-1][: self._config.delete_file_batch_max]
+            files = [LogFile(b + segments.segment_bytes, self._mtime_ms(b)) for b in bases]
+            m = self._measurements(files, base, needed, is_low=is_low)
+            action = await self._decide(m, base, is_regular=is_regular)
+            if action is None:
+                return False
+            if not action.files:
+                self._requested_checks = max(self._requested_checks - is_regular, 0)
                 return not needed and excess.own > 0
-            if self._spare.is_needed:
+            if gauge.is_exhausted:
                 self._spare.release()
-            following = base + self._log.segments.segment_bytes
+            following = files[0].end_pos
             if following > self._dispatched():
                 self._save_soon()
-                self.gauge.hurry()
+                gauge.hurry()
                 return True
             if not await self._before_removal(following):
-                self._requested_checks += at_any_hour and is_regular
                 return False
             if self._flushed is not None:
                 await self._flushed()  # else a power loss could take both the copies and the file
             if not self._remove(base):
                 return False
-            self._forced.removed(excess, needed - (following - base), self._host.mono_ms())
+            self._forced.removed(excess, needed - (following - base), self._mono_ms())
             await self._pause(self._config.delete_commit_log_files_interval_ms / 1000)
-            self.gauge.measure()
+            gauge.measure()
         return True
-
-    def _due(self, excess_bytes: int, *, at_any_hour: bool) -> int | None:
-        """Start of the oldest file if it has expired."""
-        oldest = self._log.segments.bases[:2]
-        if len(oldest) < 2:
-            return None
-        now_ms = self._clock.now_ms(self._config.file_reserved_hours)
-        # The last file never expires.
-        times = [self._mtime_ms(oldest[0]), now_ms]
-        at_any_hour |= self.gauge.use.free < self.gauge.limits.low
-        hour = None if at_any_hour else self._hour_of(self._host.wall_ms())
-        due = self._rules.count_expired(times, now_ms, hour, excess_bytes)
-        return oldest[0] if due else None
 
     def _file_time_ms(self, base: int) -> int:
         path = self._log.segments.path_of(base)
@@ -221,7 +198,7 @@ class Retention:
             raise translated_error(e, path, "look") from e
 
     def _remove(self, base: int) -> bool:
-        now_ms = self._host.mono_ms()
+        now_ms = self._mono_ms()
         if now_ms < self._retry_ms or self._is_being_read(base, now_ms):
             return False
         segments = self._log.segments

@@ -17,6 +17,12 @@ from .node import StandaloneNode, TopicFiles
 class SlaveNode(StandaloneNode):
     """Never `ready`; consumers can commit offsets here while the master is away."""
 
+    masters_offsets: Mapping[tuple[str, str, int], int] = {}
+
+    @override
+    def masters_offset(self, group: str, topic: str, queue_id: int) -> int:
+        return self.masters_offsets.get((group, topic, queue_id), 0)
+
     @override
     def open(self, files: TopicFiles) -> None:
         self._files = files

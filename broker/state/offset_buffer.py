@@ -23,6 +23,8 @@ from .parts.groups import OffsetsPut
 _OFFSET_BYTES = 32
 # The periodic write takes so many groups, and the next ones when these are applied.
 _GROUPS_AT_ONCE = 64
+# The interval on a disk whose last room is needed for its recovery.
+SPARING_S = 10.0
 
 # Group, topic, queue id and offset.
 _Row = tuple[str, str, int, int]
@@ -48,6 +50,7 @@ class OffsetBuffer:
         *,
         may_write: Callable[[], bool],
         write: Callable[[list[OffsetsPut], OnDone], None],
+        spares_room: Callable[[], bool] = lambda: False,
     ) -> None:
         """Nothing is written yet.
 
@@ -56,11 +59,13 @@ class OffsetBuffer:
             max_record_bytes: largest record; more offsets are written in several.
             may_write: whether this node can append now.
             write: appends records, all or none.
+            spares_room: whether the disk is so full that the writes must be rare.
         """
         self._interval_s = interval_ms / 1000
         self._max_record_bytes = max_record_bytes
         self._may_write = may_write
         self._write = write
+        self._spares_room = spares_room
         self._moved: dict[str, dict[str, dict[int, _Moved]]] = {}
         self._writes = 0
         # The groups that the periodic write has not reached yet.
@@ -134,7 +139,8 @@ class OffsetBuffer:
     def _arm(self) -> None:
         if self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self._interval_s, self._on_interval)
+            wait_s = max(self._interval_s, SPARING_S * self._spares_room())
+            self._timer = loop.call_later(wait_s, self._on_interval)
 
     def _on_interval(self) -> None:
         self._timer = None

@@ -32,6 +32,13 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         " whether the consumers work",
         "Remove other files from the disk, or enlarge it",
     ),
+    Kind.HOLDS_DISK: (
+        "holds unread messages of {topic} on a filling disk",
+        "A broker refuses sends instead of removing them: first to this topic, and later all",
+        "Start or speed up its consumers, or enlarge the disk. To give the messages up: mqadmin"
+        " skipAccumulatedMessage -g {group} -t {topic}. If the group is obsolete: mqadmin"
+        " deleteSubGroup -c CLUSTER -g {group}",
+    ),
     Kind.SKIPPED_MESSAGES: (
         "has skipped messages of {topic} that one of its members wanted",
         "Its members had different filters within the last hour, as in a deploy",
@@ -167,13 +174,13 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "is about to lose unread messages of {topic}",
         "Their retention time ends",
         "Consume them, or keep them longer: raise the topic's reserve.time, or the brokers'"
-        " fileReservedTime (with an archive: tieredStoreFileReservedTime)",
+        " unreadReservedDays (with an archive: tieredStoreFileReservedTime)",
     ),
     Kind.FILLING_DISK: (
         "is about to lose unread messages of {topic} to a filling disk",
-        "They are among the oldest messages, which a broker removes when its disk needs room",
-        "Consume them, or enlarge the disk. To refuse sends instead, set the brokers'"
-        " cleanFileForciblyEnable=false",
+        "They are among the oldest messages, and the group does not hold them: they are older than"
+        " fileReservedTime, it has read nothing since a loss, or unreadReservedDays is 0",
+        "Consume them, or enlarge the disk",
     ),
     Kind.REMOVED_MESSAGES: (
         "has lost unread messages of {topic}",

@@ -81,12 +81,19 @@ groups:
           description: "Start more consumers, up to the number of queues, or raise their concurrency."
 
       - alert: LedgermqConsumersFaulty
-        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|filling_disk|removed_messages|removed_while_idle|unread_names|outdated_client|idle_members"})
+        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|holds_disk|filling_disk|removed_messages|removed_while_idle|unread_names|outdated_client|idle_members"})
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.consumer_group }} has the problem {{ $labels.cause }}"
           description: "See the place and the repair: mqadmin doctor -g {{ $labels.consumer_group }}"
+
+      - alert: LedgermqUnreadMessagesFillDisk
+        expr: max by (cluster, consumer_group, topic) (ledgermq_consumer_held_bytes)
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.consumer_group }} holds {{ $value | humanize1024 }}B of a filling disk with unread messages of {{ $labels.topic }}"
+          description: "Sends will be refused. See the ways out: mqadmin doctor -g {{ $labels.consumer_group }}"
 
       - alert: LedgermqUnreadMessagesExpire
         expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{cause=~"retention|filling_disk"})

@@ -39,7 +39,7 @@ def on_heartbeat(s: RaftState, m: Heartbeat) -> None:
     if m.term == s.term:
         _hear_leader(s, m.sender)
         _follow_commit(s, m.commit)
-    reply = HeartbeatReply(s.config.self_id, s.term, m.seq, s.standing, s.disk_percent)
+    reply = HeartbeatReply(s.config.self_id, s.term, m.seq, s.standing, s.disk.report.code)
     s.send(m.sender, reply)
 
 

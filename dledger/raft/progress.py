@@ -5,6 +5,8 @@ from enum import Enum
 
 from ledgermq.dledger.ids import NEVER_MS, NONE, Standing
 
+from .disks import DiskReport
+
 
 class Phase(Enum):
     """What the leader sends to a follower."""
@@ -32,7 +34,7 @@ class Progress:
         "complete_ms",
         "counts_from",
         "declined_ms",
-        "disk_percent",
+        "disk",
         "fetch_token",
         "heard_ms",
         "in_flight",
@@ -65,7 +67,7 @@ class Progress:
         self.probe_sent_ms: int | None = None
         self.session = 0
         # How full its disk is, as reported in this session.
-        self.disk_percent = 0
+        self.disk = DiskReport()
         # Highest index up to which its log is known to be equal to this one, and on its disk.
         self.match = NONE
         # Acks below this index may end inside an append, so they commit no entry of it.
@@ -104,7 +106,7 @@ class Progress:
         self.match = NONE
         self.next = next_index
         self.barrier = None
-        self.disk_percent = 0
+        self.disk = DiskReport()
         self.start_probing()
 
     def start_probing(self) -> None:

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import NEVER_MS, NONE, UNBOUND, Greeting, NodeId, RaftConfig, Standing
 
+from .disks import DiskReport
 from .effects import Commit, Effect, PersistHardState, Role, RoleChanged, Send
+from .events import DiskMeasured
 from .log_view import LogView
 from .messages import Message
 from .progress import Progress
@@ -90,8 +92,7 @@ class RaftState:
         self.granted: dict[NodeId, Grant] = {}
         # The candidates that this member has refused for their logs since it last heard a leader.
         self.refused: set[NodeId] = set()
-        # How full this member's disk is; see `DiskMeasured`.
-        self.disk_percent, self.disk_limit = 0, 99
+        self.disk = DiskMeasured(DiskReport())
         # Until then this member does not ask for votes, because it had no space for entries.
         self.barred_until_ms = NEVER_MS
         # When this member voted for another one; NEVER_MS once there is a leader or that one died.

@@ -15,8 +15,7 @@ from .state import RaftState
 _UNSETTLED_GRACE_MS = 3000
 # A follower that did not take over may be unable to serve. For this time it is the last choice.
 _DECLINED_MS = FIRST_WAIT_MS
-# A member that reports this value accepts no messages. As leader it retries a hand-over sooner.
-_FULL_PERCENT = 100
+# A leader without room retries a hand-over sooner.
 _FULL_RETRY_MS = 2000
 
 
@@ -48,25 +47,14 @@ def on_cannot_serve(s: RaftState) -> None:
             on_transfer(s, target)
 
 
-def _best_follower(s: RaftState) -> NodeId | None:
+def _best_follower(s: RaftState, max_percent: int = 100) -> NodeId | None:
     able = [(peer, p) for peer, p in s.counted.items() if _can_take_over(s, p)]
     best = max(
-        able,
+        (f for f in able if f[1].disk.percent <= max_percent),
         key=lambda f: (_has_room(f[1]), is_fit(s, f[0]), _since_declined_ms(s, f[1]), f[1].match),
         default=None,
     )
     return best[0] if best is not None else None
-
-
-def follower_with_room(s: RaftState, max_percent: int) -> NodeId | None:
-    """Return the follower with the emptiest disk that can take over; 0 % is no report."""
-    found = [
-        (p.disk_percent, peer)
-        for peer, p in s.counted.items()
-        if p.phase is Phase.REPLICATE and _can_take_over(s, p) and is_fit(s, peer)
-        if 0 < p.disk_percent <= max_percent
-    ]
-    return min(found)[1] if found else None
 
 
 def is_fit(s: RaftState, peer: NodeId) -> bool:
@@ -76,7 +64,7 @@ def is_fit(s: RaftState, peer: NodeId) -> bool:
 
 
 def _has_room(p: Progress) -> bool:
-    return p.disk_percent < _FULL_PERCENT
+    return not p.disk.is_full
 
 
 def _since_declined_ms(s: RaftState, p: Progress) -> int:
@@ -150,15 +138,15 @@ def _give_up(s: RaftState, target: NodeId) -> None:
 def _prefer(s: RaftState) -> None:
     """Start a hand-over to a better leader, if it has all committed entries.
 
-    If this leader's disk is full, that is any member with space, immediately. Otherwise it is a
+    If this leader's disk lacks room, that is a member with room, immediately. Otherwise it is a
     preferred member, after some time without changes in the group.
     """
     if s.transfer_target:
         return
     wanted: tuple[NodeId | None, ...] = ()
     retry_ms = _DECLINED_MS
-    if s.disk_percent >= _FULL_PERCENT:
-        wanted, retry_ms = (_best_follower(s),), _FULL_RETRY_MS
+    if s.disk.successor_percent is not None:
+        wanted, retry_ms = (_best_follower(s, s.disk.successor_percent),), _FULL_RETRY_MS
     elif s.now_ms - s.calm_since_ms >= s.config.timing.preferred_calm_ms:
         preferred = s.config.preferred if s.config.self_id not in s.config.preferred else ()
         wanted = tuple(peer for peer in preferred if _may_return(s, peer))
@@ -173,7 +161,7 @@ def _prefer(s: RaftState) -> None:
 
 
 def _may_return(s: RaftState, peer: NodeId) -> bool:
-    if peer in s.progress and s.progress[peer].disk_percent > s.disk_limit:
+    if peer in s.progress and s.progress[peer].disk.percent > s.disk.return_percent:
         return False
     # Slower fsyncs do not matter at a leader, unless they make its election fail.
     found, limit_ms = s.suspicion_of(peer), s.config.timing.election_min_ms // 2

@@ -8,10 +8,10 @@ the commit index) are left to the core, which stops the node.
 from ledgermq.base.errors import FrameError
 from ledgermq.dledger.ids import NONE, NodeId
 from ledgermq.dledger.raft.core import RaftCore
+from ledgermq.dledger.raft.disks import MAX_DISK_CODE
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.raft.messages import (
     FROM_LEADERS,
-    UNFREED_PERCENT,
     Admit,
     Heartbeat,
     HeartbeatReply,
@@ -95,7 +95,7 @@ def _field_problem(m: Message) -> str | None:
     elif isinstance(m, _HEARTBEATS):
         if m.seq < 1:
             return f"number {m.seq}"
-        if isinstance(m, HeartbeatReply) and not 0 <= m.disk_percent <= UNFREED_PERCENT:
+        if isinstance(m, HeartbeatReply) and not 0 <= m.disk_percent <= MAX_DISK_CODE:
             return f"the disk is {m.disk_percent} % full"
     return None
 

@@ -159,7 +159,7 @@ def _disk_event(thing: "Event | Effect") -> str | None:
         case CannotServe():
             return "no room for own entries"
         case DiskMeasured():
-            return f"disk {thing.percent} % full"
+            return f"disk {thing.report.percent} % full"
         case BeginMoved():
             return f"begins at {thing.index}"
         case GroupChanged():

@@ -54,6 +54,11 @@ def disk_at(used_ratio: float, size: int = 1_000_000_000) -> list[DiskUse]:
     return [DiskUse(used, size - used)]
 
 
+def disk_percents(log_server) -> tuple[int, ...]:
+    """How full the fullest disk of a group is, and the fullest one that a majority needs."""
+    return tuple(report.percent for report in log_server.core.disk_reports)
+
+
 class PowerCut(BaseException):
     """The process ends."""
 

@@ -76,6 +76,9 @@ async def add_consumer_groups(
     if removed := await watch.removed.samples():
         meaning = "Upper bound of the unread messages that retention has recently removed"
         figures.gauge("ledgermq_consumer_removed_messages", meaning, removed)
+    if held := watch.holds.samples():
+        meaning = "Bytes of the log that unread messages keep on a disk that will soon need room"
+        figures.gauge("ledgermq_consumer_held_bytes", meaning, held)
     rows = await _Scrape(watch, reader).rows()
     for kind, meaning, value in _GAUGES:
         # RocketMQ 5.2 to 5.3.3 append the unit, 5.1 does not.

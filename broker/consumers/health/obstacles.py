@@ -132,4 +132,5 @@ class Obstacles:
         own = metadata.expiry.hours(topic)
         if metadata.archive is not None:
             return (own or config.tiered_store_file_reserved_hours) * _HOUR_MS
-        return min(own or config.file_reserved_hours, config.file_reserved_hours) * _HOUR_MS
+        held = max(config.file_reserved_hours, 24 * config.unread_reserved_days)
+        return min(own or held, held) * _HOUR_MS

@@ -55,6 +55,7 @@ class Progress(NamedTuple):
         crashing: see `crashing_message`.
         upgrades: see `ClientTable.upgrades`; None if the group is not ordered.
         removed, threatened: see `RemovedMessages`.
+        holding: see `Holds.causes`.
         unsubscribed: see `Survey`.
     """
 
@@ -75,6 +76,7 @@ class Progress(NamedTuple):
     upgrades: dict[str, str] | None = None
     removed: Sequence[Cause] = ()
     threatened: Sequence[Cause] = ()
+    holding: Sequence[Cause] = ()
     unsubscribed: Sequence[Backlog] = ()
     skipped: Sequence[Cause] = ()
 

@@ -149,6 +149,7 @@ OF_PROGRESS: Final[Sequence[Rule[Progress, Iterable[Cause]]]] = (
     Rule(Progress.the_lag_grows, 0, Kind.TOO_SLOW),
     Rule(Progress.a_message_exceeds_the_wait_limit, 0, Kind.OVERDUE),
     Rule(Progress.an_unread_message_expires_soon, 0, Kind.RETENTION),
+    Rule(lambda progress: progress.holding, 0, Kind.HOLDS_DISK),
     Rule(lambda progress: progress.threatened, 0, Kind.FILLING_DISK),
     Rule(lambda progress: progress.losses(Kind.REMOVED_MESSAGES), 0, Kind.REMOVED_MESSAGES),
     Rule(lambda progress: progress.losses(Kind.REMOVED_WHILE_IDLE), 0, Kind.REMOVED_WHILE_IDLE),

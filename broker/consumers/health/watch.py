@@ -44,6 +44,7 @@ from . import rules
 from .backlog import OWN_GROUPS, Reading
 from .crashes import crashing_message
 from .facts import STUCK, GroupFacts, Now
+from .holds import Holds
 from .members import ask_members
 from .messages import read_message
 from .obstacles import Obstacles
@@ -68,6 +69,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
 
     Attributes:
         backlogs: measures what they have not finished.
+        holds: finds the messages that keep their log files for them.
         removed: counts what they lose to retention.
     """
 
@@ -87,7 +89,8 @@ class ConsumerWatch(LeaderTask, BrokerService):
         self._popped = popped
         self._queues = queues
         self.backlogs = queues.backlogs
-        self.removed = RemovedMessages(config, engine, clients, queues.backlogs)
+        self.holds = Holds(config, engine, clients, popped, queues.backlogs)
+        self.removed = RemovedMessages(config, engine, clients, queues.backlogs, self.holds)
         self._obstacles = obstacles
         self._tracks: dict[str, Track] = {}
         self._surveying = asyncio.Lock()
@@ -330,6 +333,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
             upgrades=self._clients.upgrades(group) if is_ordered else None,
             removed=list(self.removed.causes(group)),
             threatened=await self.removed.threat(group, track.readings, queues),
+            holding=self.holds.causes(group),
             unsubscribed=survey.unsubscribed,
         )
 

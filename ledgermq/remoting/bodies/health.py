@@ -32,6 +32,7 @@ class Kind(StrEnum):
     MISSING_RIGHTS = "missing_rights"
     REJECTED_PULLS = "rejected_pulls"
     FULL_DISK = "full_disk"
+    HOLDS_DISK = "holds_disk"
     REMOVED_MESSAGES = "removed_messages"
     SKIPPED_MESSAGES = "skipped_messages"
     FILTER_WAIT = "filter_wait"

@@ -12,12 +12,15 @@ import pytest
 from ledgermq.dledger.errors import CallerError, InvariantError
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.member_list import Member
+from ledgermq.dledger.raft.disks import DiskReport
+from ledgermq.dledger.raft.events import DiskMeasured
 from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.codec import Kind
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store.snapshots import Snapshot
 from tests.integration.dledger.group import NOOP, Group, errors_in, running
 from tests.support import until
+from tests.support.disks import disk_percents
 
 
 @pytest.mark.parametrize("sync_flush", [True, False])
@@ -79,14 +82,14 @@ async def test_followers_report_how_full_their_disks_are(tmp_path: Path) -> None
     async with running(Group(tmp_path)) as group:
         leader = await group.leader()
         fuller, other = group.followers(leader)
-        leader.log.report_disk(40)
-        assert leader.log.disk_percents() == (40, 0)
-        other.log.report_disk(70)
-        fuller.log.report_disk(86)
-        await until(lambda: leader.log.disk_percents() == (86, 70), what="all three")
-        assert (fuller.log.disk_percents(), other.log.disk_percents()) == ((86, 86), (70, 70))
+        leader.log.report_disk(DiskMeasured(DiskReport(percent=40)))
+        assert disk_percents(leader.log) == (40, 0)
+        other.log.report_disk(DiskMeasured(DiskReport(percent=70)))
+        fuller.log.report_disk(DiskMeasured(DiskReport(percent=86)))
+        await until(lambda: disk_percents(leader.log) == (86, 70), what="all three")
+        assert (disk_percents(fuller.log), disk_percents(other.log)) == ((86, 86), (70, 70))
         await fuller.close()
-        await until(lambda: leader.log.disk_percents() == (70, 70), what="only the living count")
+        await until(lambda: disk_percents(leader.log) == (70, 70), what="only the living count")
 
 
 async def test_a_member_catches_up_from_the_leaders_files(tmp_path: Path) -> None:

@@ -3,9 +3,9 @@
 import pytest
 
 from ledgermq.dledger.ids import NodeId
+from ledgermq.dledger.raft.disks import DiskReport
 from ledgermq.dledger.raft.effects import TransferWanted
 from ledgermq.dledger.raft.events import CannotServe, DiskMeasured, LinkUp, TransferRequested
-from ledgermq.dledger.raft.leader import SILENT_DISK_MS
 from ledgermq.dledger.raft.messages import HeartbeatReply
 
 from .drive import N0, N1, N2, Member, heartbeat, member, synced
@@ -16,9 +16,18 @@ def told(m: Member, peer: NodeId, percent: int, after_ms: int = 0) -> None:
     m.receive(reply, after_ms)
 
 
+def measured(code: int) -> DiskMeasured:
+    report = DiskReport.of(code)
+    return DiskMeasured(report, 100 if report.is_full else None)
+
+
+def percents(m: Member) -> tuple[int, ...]:
+    return tuple(report.percent for report in m.core.disk_reports)
+
+
 def test_heartbeat_reply_reports_how_full_the_disk_is() -> None:
     m = member()
-    m.step(DiskMeasured(83))
+    m.step(measured(83))
     m.receive(heartbeat(1, seq=7))
     assert m.sent(HeartbeatReply, N1) == [HeartbeatReply(N0, 1, 7, disk_percent=83)]
 
@@ -36,17 +45,17 @@ def test_leader_knows_the_fullest_disk_of_the_group(
     own: int, first: int, second: int, fullest: int, needed: int
 ) -> None:
     m, _ = synced()
-    m.step(DiskMeasured(own))
+    m.step(measured(own))
     told(m, N1, first)
     told(m, N2, second)
-    assert m.core.disk_percents == (fullest, needed)
+    assert percents(m) == (fullest, needed)
 
 
 def test_last_reported_percentage_counts() -> None:
     m, _ = synced()
     told(m, N1, 90)
     told(m, N1, 40)
-    assert m.core.disk_percents == (40, 0)
+    assert percents(m) == (40, 0)
 
 
 def test_disk_of_silent_follower_does_not_count() -> None:
@@ -55,40 +64,29 @@ def test_disk_of_silent_follower_does_not_count() -> None:
     told(m, N1, 90)
     for _ in range(10):
         told(m, N2, 20, after_ms=100)
-    assert m.core.disk_percents == (20, 20)
+    assert percents(m) == (20, 20)
 
 
-def test_silent_follower_keeps_its_room_for_some_minutes() -> None:
-    m, _ = synced()
-    m.step(DiskMeasured(15))
-    told(m, N1, 14)
-    told(m, N2, 100, after_ms=SILENT_DISK_MS - 1)
-    assert m.core.disk_percents == (100, 15)
-    told(m, N2, 100, after_ms=1)
-    assert m.core.disk_percents == (100, 100)
-
-
-@pytest.mark.parametrize(("first", "second", "target"), [(75, 40, N2), (75, 0, N1), (76, 90, None)])
-def test_emptiest_follower_can_take_over(first: int, second: int, target: NodeId | None) -> None:
-    m, _ = synced()
-    told(m, N1, first)
-    told(m, N2, second)
-    assert m.core.follower_with_room(75) == target
+@pytest.mark.parametrize("code", [0, 85, 100, 101])
+def test_reports_keep_their_codes_and_their_order(code: int) -> None:
+    report = DiskReport.of(code)
+    assert (report.code, report.is_full, report.is_unfreed) == (code, code >= 100, code == 101)
+    assert DiskReport.of(code - 1) < report
 
 
 def test_new_session_resets_disk_percentage() -> None:
     m, _ = synced()
     told(m, N1, 90)
     m.step(LinkUp(N1))
-    assert m.core.disk_percents == (0, 0)
+    assert percents(m) == (0, 0)
     told(m, N1, 70)
-    assert m.core.disk_percents == (70, 0)
+    assert percents(m) == (70, 0)
 
 
 def test_follower_knows_only_its_own_disk() -> None:
     m = member()
-    m.step(DiskMeasured(55))
-    assert m.core.disk_percents == (55, 55)
+    m.step(measured(55))
+    assert percents(m) == (55, 55)
 
 
 # --- members with full disks ----------------------------------------------------------------------
@@ -109,17 +107,37 @@ def test_leader_with_full_disk_gives_way(
     m, _ = synced()
     told(m, N1, first)
     told(m, N2, second)
-    m.step(DiskMeasured(own))
+    m.step(measured(own))
     assert [e.target for e in m.all(TransferWanted)] == [target] * (target is not None)
     m.step(CannotServe())
     assert m.core.transferring == ((first, second) != (100, 100))
+
+
+@pytest.mark.parametrize(("first", "second", "target"), [(76, 75, N2), (76, 90, None)])
+def test_leader_gives_way_only_to_a_follower_with_the_wanted_room(
+    first: int, second: int, target: NodeId | None
+) -> None:
+    m, _ = synced()
+    told(m, N1, first)
+    told(m, N2, second)
+    m.step(DiskMeasured(DiskReport(percent=87), 75))
+    assert [e.target for e in m.all(TransferWanted)] == [target] * (target is not None)
+
+
+def test_leader_does_not_choose_the_emptiest_disk_of_a_follower_that_is_behind() -> None:
+    m, _ = synced()
+    told(m, N1, 2)
+    told(m, N2, 15)
+    m.core._s.progress[N1].match -= 1
+    m.step(DiskMeasured(DiskReport(percent=87), 75))
+    assert m.all(TransferWanted) == [TransferWanted(N2)]
 
 
 def test_leader_gives_way_once_a_follower_has_space() -> None:
     m, _ = synced()
     told(m, N1, 100)
     told(m, N2, 100)
-    m.step(DiskMeasured(100))
+    m.step(measured(100))
     told(m, N2, 50)
     m.tick(150)
     assert m.all(TransferWanted) == [TransferWanted(N2)]
@@ -128,7 +146,7 @@ def test_leader_gives_way_once_a_follower_has_space() -> None:
 @pytest.mark.parametrize("limit", [99, 85])
 def test_preferred_member_with_full_disk_does_not_take_over(limit: int) -> None:
     m, _ = synced(preferred=(N1,))
-    m.step(DiskMeasured(0, limit))
+    m.step(DiskMeasured(DiskReport(), None, limit))
     for percent in (limit + 1, limit):
         for _ in range(110):
             told(m, N1, percent)

@@ -33,16 +33,17 @@ def findings(
     if status.disk_refusal:
         yield Finding(
             f"the disk of the broker {address} is full, so it refuses sends",
-            "A log file stays if it is the last one, if it has waiting messages that cannot be"
-            " copied, or if it is young and cleanFileForciblyEnable is false",
+            "A log file stays if it is the last one, if it has unread messages or waiting ones that"
+            " cannot be copied, or if it is young and cleanFileForciblyEnable is false",
             status.disk_refusal,
             shorten,
         )
     elif status.disk_state != DiskState.FINE:
         yield Finding(
             f"the disk of the broker {address} is nearly full",
-            "By default, the oldest messages are removed from 85 % on, also unread ones, and sends"
-            " are refused at 90 %. diskSpaceEnoughFreeBytes moves these limits on a large disk",
+            "By default, the oldest messages are removed from 85 % on. If they are unread, sends to"
+            " their topic are refused instead, and all sends at 90 %. diskSpaceEnoughFreeBytes"
+            " moves these limits on a large disk",
             f"{status.disk_used or 0:.0%} used. {status.disk_capacity}".rstrip(". "),
             shorten,
         )

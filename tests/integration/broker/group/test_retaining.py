@@ -9,10 +9,11 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.dledger.errors import DiskFullError
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from tests.integration.admin.conftest import mqadmin
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.disks import disk_at
+from tests.support.disks import disk_at, disk_percents
 from tests.support.requests import send_request
 
 
@@ -64,7 +65,7 @@ async def test_a_node_tells_the_group_how_full_its_disk_is(
             )
         gauge = leader.replica._retention.gauge
         await until(lambda: gauge.use.ratio == 0.2, what="a look at the leader's own disk")
-        await until(lambda: leader.log.disk_percents()[0] == 86, what="the follower's disk")
+        await until(lambda: disk_percents(leader.log)[0] == 86, what="the follower's disk")
         assert (gauge.use.ratio, gauge.is_full) == (0.2, False)
 
 
@@ -87,8 +88,9 @@ async def test_doctor_names_a_failed_append_until_a_new_file_works(
         assert "inodes" not in (await doctor()).out
 
 
-async def test_a_leader_whose_disk_alone_needs_room_hands_over_and_removes_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_held", [True, False])
+async def test_a_leader_whose_disk_alone_needs_room_hands_over_only_instead_of_refusing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_held: bool
 ) -> None:
     settings = {"clean_resource_interval_ms": 10, "mapped_file_size_commit_log": 1 << 16}
     async with Brokers(tmp_path, nodes=3, **settings) as group:
@@ -98,9 +100,14 @@ async def test_a_leader_whose_disk_alone_needs_room_hands_over_and_removes_nothi
         for _ in range(3):
             await group.send("T", bytes(40_000))
         old = await group.leader()
-        await until(lambda: old.log.disk_percents() == (20, 20))
-        await until(lambda: old.log.core.follower_with_room(20))
+        await until(lambda: disk_percents(old.log) == (20, 20))
+        await old.node.create_group(SubscriptionGroupConfig(group_name="mail"))
+        await old.node.put_offsets({("mail", "T", 0): 0 if is_held else 3})
         monkeypatch.setattr(old.engine.gauge, "_read", partial(disk_at, 0.87))
+        if not is_held:
+            await until(lambda: old.reader.min_offset("T", 0) == 2, what="the removal")
+            assert (await group.send("T"), await group.leader()) == (3, old)
+            return
         new = await group.leader(other_than=old)
-        await until(lambda: new.log.disk_percents() == (87, 20))
+        await until(lambda: disk_percents(new.log) == (87, 20))
         assert (await group.send("T"), new.metadata.log_begin) == (3, 0)

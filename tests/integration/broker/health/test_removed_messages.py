@@ -13,10 +13,12 @@ from tests.integration.broker.health.test_backlog import Site, site  # noqa: F40
 from tests.integration.broker.health.test_watch import finding
 from tests.support import until
 from tests.support.brokers import ALONE, CLUSTER
+from tests.support.disks import disk_percents
 
 # ruff: noqa: F811 (the fixture)
 
 SMALL = {"mapped_file_size_commit_log": 64 << 10, "clean_resource_interval_ms": 20}
+UNHELD = SMALL | {"unread_reserved_days": 0}
 
 
 async def start_at(site: Site, group: str, where: str) -> None:
@@ -31,11 +33,11 @@ async def end_file(site: Site) -> None:
 
 
 async def remove_files(site: Site) -> None:
-    """Fill all disks, the leader's last; otherwise it would hand over to a follower with room."""
+    """Fill all disks until the files with the messages of Orders are removed."""
     app = await site.brokers.leader()
     for follower in (each for each in site.brokers.apps.values() if each is not app):
         set_disk(follower, 0.86)
-    await until(lambda: len(site.brokers.apps) == 1 or app.log.disk_percents()[1] >= 86)
+    await until(lambda: len(site.brokers.apps) == 1 or disk_percents(app.log)[1] >= 86)
     set_disk(app, 0.86)
     await until(lambda: app.reader.min_offset("Orders", 0) == app.reader.max_offset("Orders", 0))
     for each in site.brokers.apps.values():
@@ -48,7 +50,7 @@ async def metric(site: Site) -> dict[tuple[str, str], float]:
     return {(labels["consumer_group"], labels["topic"]): value for labels, value in found.samples}
 
 
-@pytest.mark.parametrize("site", [ALONE | SMALL], indirect=True)
+@pytest.mark.parametrize("site", [ALONE | UNHELD], indirect=True)
 async def test_a_filling_disk_is_announced_and_its_loss_is_named(site: Site, caplog) -> None:
     await site.admin.create_topic("Orders", attributes={"keep.unread.for": "kept"})
     await site.producer.send_many("Orders", ["x"] * 10)
@@ -77,7 +79,7 @@ async def test_a_filling_disk_is_announced_and_its_loss_is_named(site: Site, cap
     await until(has_ended)
 
 
-@pytest.mark.parametrize("site", [ALONE | SMALL], indirect=True)
+@pytest.mark.parametrize("site", [ALONE | UNHELD], indirect=True)
 async def test_pulled_messages_count_until_their_commit_but_not_other_tags(site: Site) -> None:
     pulled = []
 
@@ -100,7 +102,7 @@ async def test_pulled_messages_count_until_their_commit_but_not_other_tags(site:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("site", [{"nodes": 3} | SMALL], indirect=True)
+@pytest.mark.parametrize("site", [{"nodes": 3} | UNHELD], indirect=True)
 async def test_a_loss_outlasts_the_leader_and_later_ones_are_notes(site: Site, monkeypatch) -> None:
     await start_at(site, "mail", "earliest")
     await site.brokers.send("Orders")

@@ -22,6 +22,8 @@ from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.errors import DamagedError
 from ledgermq.dledger.host import Host
+from ledgermq.dledger.raft.disks import DiskReport
+from ledgermq.dledger.raft.events import DiskMeasured
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.begin import Begin
 from ledgermq.dledger.store.snapshots import Snapshot, SnapshotStore
@@ -54,7 +56,8 @@ class FakeLog:
         self.in_cache = True
         self.saves = 0
         # How full the disks are: the own one, the fullest of the others, and one that is needed.
-        self.own_percent = self.others_percent = self.needed_percent = 0
+        self.measured = DiskMeasured(DiskReport())
+        self.others_percent = self.needed_percent = 0
 
     # --- writing ------------------------------------------------------------------------------
 
@@ -189,11 +192,13 @@ class FakeLog:
                 firsts.setdefault(pos - pos % SEGMENT_BYTES, index)
         return sorted(firsts.items())
 
-    def report_disk(self, percent: int, _limit: int) -> None:
-        self.own_percent = percent
+    def report_disk(self, measured: DiskMeasured) -> None:
+        self.measured = measured
 
-    def disk_percents(self) -> tuple[int, int]:
-        return max(self.own_percent, self.others_percent), self.needed_percent
+    @property
+    def disk_reports(self) -> tuple[DiskReport, DiskReport]:
+        fullest = max(self.measured.report, DiskReport.of(self.others_percent))
+        return fullest, DiskReport.of(self.needed_percent)
 
     async def save_snapshot(self, snapshot: Snapshot) -> None:
         await asyncio.sleep(0)

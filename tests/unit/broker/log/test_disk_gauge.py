@@ -8,7 +8,7 @@ import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.disk_gauge import DiskGauge, read_disks
-from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse, reported_excess, reported_percent
+from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse, report_of, reported_excess
 from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
 from ledgermq.broker.log.reserved_room import Append, Waiting
 from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
@@ -25,7 +25,7 @@ def gauge_of(read, log_gib=0, **keys):
 
 
 def report(config, use):
-    return reported_percent(config, use, DiskLimits.of(config, use))
+    return report_of(config, use, DiskLimits.of(config, use), 0)
 
 
 def disk(size_gib, free_gib):
@@ -47,7 +47,7 @@ def disk(size_gib, free_gib):
 def test_a_local_cluster_goes_by_free_bytes(size_gib, free_gib, state, percent):
     use = disk(size_gib, free_gib)
     assert gauge_of(lambda: [use], **LOCAL).state == state
-    assert report(BrokerConfig(**LOCAL), use) == percent
+    assert report(BrokerConfig(**LOCAL), use).code == percent
 
 
 def test_three_nodes_on_one_disk_can_copy_a_file_each():

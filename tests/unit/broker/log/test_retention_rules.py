@@ -6,28 +6,47 @@ from typing import Any
 
 import pytest
 
-from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.load import BrokerConfig, load_config
-from ledgermq.broker.log.retention_rules import (
-    AgeClock,
-    RetentionRules,
-    local_hour,
-)
+from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse
+from ledgermq.broker.log.holds import Hold, Unread
+from ledgermq.broker.log.retention_rules import AgeClock, LogFile, Measurements, decide, local_hour
+from ledgermq.dledger.raft.disks import DiskReport
 
 HOUR_MS = 3_600_000
 NOW_MS = 1_000 * HOUR_MS
-RULES = RetentionRules(
-    reserved_hours=72,
-    delete_when=(4,),
-    file_bytes=1 << 30,
-    max_files=10,
-)
+GIB = 1 << 30
+CONFIG = BrokerConfig()
 
 
-def going(ages_h: list[float], *, hour: int = 4, excess: float = 0, **rules: Any) -> int:
-    """How many files of these ages in hours go; `excess` is in files."""
-    times = [NOW_MS - int(age * HOUR_MS) for age in ages_h]
-    return replace(RULES, **rules).count_expired(times, NOW_MS, hour, int(excess * 2**30))
+def measured(ages_h: list[float], *holds: Hold, hour: int = 4, excess: float = 0) -> Measurements:
+    """A log with files of these ages in hours, on a disk of 100 files; `excess` is in files."""
+    files = [LogFile(n * GIB, NOW_MS - int(h * HOUR_MS)) for n, h in enumerate(ages_h[:-1], 1)]
+    used = int((85 + excess) * GIB) if excess else len(ages_h) * GIB
+    use = DiskUse(used, 100 * GIB - used)
+    return Measurements(
+        files,
+        begin_pos=0,
+        end_pos=len(ages_h) * GIB,
+        now_ms=NOW_MS,
+        steady_ms=0,
+        expired_ms=NOW_MS - 72 * HOUR_MS,
+        unheld_ms=NOW_MS - 14 * 24 * HOUR_MS,
+        hour=hour,
+        needed_bytes=int(excess * GIB),
+        use=use,
+        limits=DiskLimits.of(CONFIG, use),
+        is_near=excess > 0,
+        unread=Unread(holds),
+    )
+
+
+def going(ages_h: list[float], *, hour: int = 4, excess: float = 0, **keys: Any) -> int:
+    """How many files of these ages go."""
+    return decide(replace(CONFIG, **keys), measured(ages_h, hour=hour, excess=excess)).files
+
+
+def hold(file: float, age_h: float, topic: str = "Orders", **more: Any) -> Hold:
+    return Hold("billing", topic, int(file * GIB), NOW_MS - int(age_h * HOUR_MS), **more)
 
 
 @pytest.mark.parametrize(
@@ -70,13 +89,81 @@ def test_expired_files_are_removed_at_certain_hours_or_on_a_full_disk(
         pytest.param([1] * 30, {"excess": 2.1, "hour": 5}, 3, id="at any hour"),
         pytest.param([99, 99, 1, 0], {"excess": 1}, 2, id="old ones count"),
         pytest.param([1] * 30, {"excess": 20}, 10, id="a few at a time"),
-        pytest.param([1] * 30, {"excess": 20, "max_files": 3}, 3, id="fewer"),
+        pytest.param([1] * 30, {"excess": 20, "delete_file_batch_max": 3}, 3, id="fewer"),
         pytest.param([1], {"excess": 1}, 0, id="never the last"),
         pytest.param([], {"excess": 1}, 0, id="no file"),
     ],
 )
 def test_a_nearly_full_disk(ages_h: list[float], more: dict[str, Any], expected: int) -> None:
     assert going(ages_h, **more) == expected
+
+
+@pytest.mark.parametrize(
+    ("age_h", "excess", "is_weak", "files", "closed"),
+    [
+        pytest.param(335, 0, False, 1, False, id="against age"),
+        pytest.param(336, 0, False, 5, False, id="for 14 days"),
+        pytest.param(71, 2, False, 1, True, id="against a full disk"),
+        pytest.param(71, 1, False, 1, False, id="read files give enough room"),
+        pytest.param(72, 2, False, 2, False, id="older than the retention"),
+        pytest.param(-999, 0, False, 5, False, id="stored when a clock was ahead"),
+        pytest.param(335, 0, True, 1, False, id="dead letters against age"),
+        pytest.param(1, 2, True, 2, False, id="dead letters yield what the disk needs"),
+    ],
+)
+def test_unread_messages_keep_their_file(
+    age_h: int, excess: int, is_weak: bool, files: int, closed: bool
+) -> None:
+    action = decide(CONFIG, measured([400] * 6, hold(1.5, age_h, is_weak=is_weak), excess=excess))
+    assert (action.files, action.refusals.topics) == (files, {"Orders"} if closed else set())
+
+
+def test_old_holds_and_dead_letters_yield_also_if_young_files_must_stay() -> None:
+    config = replace(CONFIG, clean_file_forcibly_enable=False)
+    m = measured([90, 90, 90, 1, 0], hold(0, 90), hold(1, 90, is_weak=True), excess=2)
+    assert decide(config, m).files == 2
+
+
+def test_a_group_that_keeps_up_keeps_its_file_and_closes_no_topic() -> None:
+    action = decide(CONFIG, measured([1, 0], hold(0.9, 0), excess=1)._replace(end_pos=GIB + 1))
+    assert (action.files, action.refusals.topics, action.warnings) == (0, set(), [])
+
+
+def test_a_busy_topic_leaves_room_for_the_sends_of_the_worker() -> None:
+    def step(last, *, clicks: float, invoices: float = 0, received: float = 0):
+        held = hold(0, 1, received_bytes=int(received * GIB))
+        stored = {"Clicks": int(clicks * GIB), "Invoices": int(invoices * GIB)}
+        m = measured([1] * 85, excess=0.01 + clicks + invoices)
+        return decide(CONFIG, m._replace(unread=Unread([held], stored), shortage=last))
+
+    start = step(None, clicks=0).shortage
+    assert step(start, clicks=2).refusals.topics == {"Orders"}
+    later = step(start, clicks=3)
+    assert later.refusals.topics == {"Orders", "Clicks"}
+    working = step(later.shortage, clicks=3, invoices=1.9, received=1.9)
+    assert working.refusals.topics == {"Orders", "Clicks"}
+    assert "Invoices" in step(later.shortage, clicks=3, invoices=1.9).refusals.topics
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_full_disk_of_the_majority_refuses_all_sends_only_for_a_hold(is_full: bool) -> None:
+    majority = DiskReport(is_full, percent=100 if is_full else 87)
+    for holds in [hold(0, 1)], []:
+        m = measured([1] * 9, *holds, excess=1)._replace(majority=majority)
+        assert decide(CONFIG, m).refusals.is_total == (is_full and bool(holds))
+
+
+@pytest.mark.parametrize(("notes", "warns", "closes"), [(60, 0, 0), (70, 1, 0), (86, 1, 1)])
+def test_the_notes_of_a_drain_must_fit(notes: int, warns: int, closes: int) -> None:
+    heavy, light = hold(0, 1, note_bytes=notes * GIB), hold(29, 0, "Mails", note_bytes=1000)
+    action = decide(CONFIG, measured([1] * 30, heavy, light))
+    assert (action.warnings, [*action.refusals.topics]) == ([heavy] * warns, ["Orders"] * closes)
+
+
+def test_a_filling_disk_warns_of_the_holds_in_its_oldest_files() -> None:
+    m = measured([1] * 80, old := hold(19, 1), hold(21, 1, "Mails"))
+    assert decide(CONFIG, m).warnings == []
+    assert decide(CONFIG, m._replace(is_near=True)).warnings == [old]
 
 
 def test_the_hour_is_a_local_one() -> None:
@@ -136,20 +223,3 @@ def test_retention_keys_and_their_defaults(tmp_path: Path) -> None:
     )
     assert (config.file_reserved_hours, config.delete_when) == (48, ("04", "16"))
     assert config.disk_max_used_percent == 88
-
-
-def test_retention_rules_are_read_from_the_configuration(tmp_path: Path) -> None:
-    assert RetentionRules.of(configured(tmp_path, "")) == RULES
-    text = "fileReservedTime=48\ndeleteWhen=04;16\ndeleteFileBatchMax=3\n"
-    assert RetentionRules.of(configured(tmp_path, text)) == RetentionRules(
-        reserved_hours=48,
-        delete_when=(4, 16),
-        file_bytes=1 << 30,
-        max_files=3,
-    )
-
-
-@pytest.mark.parametrize("value", ["24", "4,5", "noon", "-1", "4 5"])
-def test_invalid_hour_is_refused(tmp_path: Path, value: str) -> None:
-    with pytest.raises(CallerError, match="deleteWhen"):
-        configured(tmp_path, f"deleteWhen={value}\n")
