@@ -85,8 +85,14 @@ def test_a_group_moves_online(java: Cluster, ours: Cluster, tmp_path: Path) -> N
         session.begin(f"{TRANSACT},count=1")
         wait_until(lambda: len(bodies(read)) > 20, what="messages through the Java group")
 
+        dead = "-n", java.name_server, "-t", "%DLQ%stock"
+        # Older releases of RocketMQ create this topic without the permission to read it.
+        run("mqadmin", "updateTopic", *dead, "-c", "RaftCluster", "-r", "1", "-w", "1", "-p", "2")
+        wait_until(lambda: java.route("%DLQ%stock"), what="the route of the dead letters")
+        run("mqadmin", "sendMessage", *dead, "-p", "no postage")
         run("ledgermq", "move", "copy", *both, "--pause", "5")
         assert "may stop now" in run("ledgermq", "move", "drain", *both, "-b", OLD, "--watch")
+        assert "no postage" in run("mqadmin", "printMsg", "-n", ours.name_server, *dead[2:])
         # The leader last: a successor would register with write permission again.
         leader_port = java.broker_ids(OLD)[0].rpartition(":")[2]
         for node in sorted(java.nodes, key=lambda n: n.address.endswith(f":{leader_port}")):

@@ -1,4 +1,6 @@
-"""Copies the dead letters of a broker group that is retired to another one."""
+"""Copies the dead letters of a broker group that is retired or drained to another one."""
+
+from msgspec.structs import replace
 
 from ledgermq.client.admin.dead_letters import copy_of
 from ledgermq.client.admin.groups import put_offset, stored_offsets
@@ -8,7 +10,7 @@ from ledgermq.client.admin.session_sends import Target, send
 from ledgermq.client.admin.topics import put_topic, topic_config, topic_table
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import MessageExt, PropertyName
-from ledgermq.remoting.names import DLQ_PREFIX, TOOLS_GROUP
+from ledgermq.remoting.names import DLQ_PREFIX, PERM_READ, TOOLS_GROUP
 
 from .facts import Broker
 
@@ -34,6 +36,9 @@ async def carry(session: Session, source: Broker, target: Broker) -> int:
     """Copy dead letters, and return their number. An interruption may copy one of them twice."""
     count = 0
     for queue, offsets in (await not_carried(session, source)).items():
+        own = await topic_config(session, source.address, queue.topic)
+        if own is not None and not own.perm & PERM_READ:  # as RocketMQ 4 creates it
+            await put_topic(session, source.address, replace(own, perm=own.perm | PERM_READ))
         if await topic_config(session, target.address, queue.topic) is None:
             settings = TopicConfig(topic_name=queue.topic, read_queue_nums=1, write_queue_nums=1)
             await put_topic(session, target.address, settings)

@@ -5,7 +5,13 @@ from collections.abc import Collection
 import click
 
 from ledgermq.admin import output
-from ledgermq.admin.cluster.cluster_state import all_brokers, leading_brokers, remaining
+from ledgermq.admin.cluster import dead_letters
+from ledgermq.admin.cluster.cluster_state import (
+    all_brokers,
+    closed_brokers,
+    leading_brokers,
+    remaining,
+)
 from ledgermq.admin.cluster.facts import find, is_marked_ordered
 from ledgermq.admin.cluster.placement import open_queues
 from ledgermq.admin.cluster.remaining import Remaining, topics_without_other_broker
@@ -33,7 +39,7 @@ from .options import ABANDON
     modifies=True,
 )
 @BROKER_NAME
-@click.option("--watch", is_flag=True, help="Wait until the broker may stop.")
+@click.option("--watch", is_flag=True, help="Wait until it may stop; copy its dead letters.")
 @click.option("--undo", is_flag=True, help="Let producers use the broker again.")
 @click.option("--anyway", is_flag=True, help="Also if a topic has no other writable broker.")
 @ABANDON
@@ -65,6 +71,7 @@ async def drain(
         draining, left = Draining(common, session, name, abandon), []
         if watch:
             await draining.until_empty(look)
+            await despite_failover(lambda: _carry_dead_letters(common, session, name))
             await despite_failover(lambda: release(session, name))
         else:
             left = (await draining.show(await look())).lines()
@@ -72,11 +79,28 @@ async def drain(
         output.show_json({"broker": name, "left": left, "mayStop": watch})
     elif watch:
         output.print_line(
-            f"{name} may stop now. Its dead letters, consumed messages and messages that no"
-            " consumer group reads are not copied."
+            f"{name} may stop now. Its consumed messages, and messages that no consumer group"
+            " reads, are not copied."
         )
     else:
         output.print_line("Producers leave it within 35 s. To wait until it may stop: --watch")
+
+
+async def _carry_dead_letters(common: CommonOptions, session: Session, name: str) -> None:
+    """Copy those that are not replayed to an open broker, if possible one of the other side."""
+    brokers = await leading_brokers(session)
+    mine = find(brokers, name)
+    if not (letters := await dead_letters.not_carried(session, mine)):
+        return
+    closed = await closed_brokers(session)
+    heirs = [broker for broker in brokers if broker is not mine and broker.name not in closed]
+    if not heirs:
+        count = sum(map(len, letters.values()))
+        output.warn(f"{count} dead letters are not copied: no other broker accepts messages")
+        return
+    heir = min(heirs, key=lambda one: (one.is_own == mine.is_own, one.cluster != mine.cluster))
+    count = await dead_letters.carry(session, mine, heir)
+    common.progress(f"{count} dead letters are copied to {heir.name}.")
 
 
 async def _check(session: Session, name: str, *, watch: bool, anyway: bool) -> None:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from ledgermq.broker.state.hidden_rows import QUEUE_IDS
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_record, peek_record
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS
@@ -51,6 +52,8 @@ class Deliveries:
         self._group = group
         self._truth = group.truth
         self._sent: dict[bytes, Sent] = {}
+        # The subscriptions that have lost messages for their age; they may then hold nothing.
+        self._yielded: set[Subscription] = set()
 
     def add(self, sent: Sent) -> None:
         """Record a message before it is sent."""
@@ -92,6 +95,8 @@ class Deliveries:
         """Check a leader's decision to remove the log before `index`."""
         self._group.tell(leader.name, f"removes the log before {index}")
         self._group.marks[Mark.FILES_EXPIRE] += 1
+        if leader.config.unread_reserved_days and not self._group.archive:
+            self._check_holds(leader, index)
         if not leader.config.clean_file_forcibly_enable:
             stored_ms = peek_record(self._truth.entries[index - 1].record).store_timestamp_ms
             age_ms = leader.machine.right_ms - stored_ms
@@ -100,6 +105,26 @@ class Deliveries:
                 "young_messages_stay",
                 f"{leader.name} removes entry {index - 1} after {age_ms} ms",
             )
+
+    def _check_holds(self, leader: "Member", index: int) -> None:
+        """Check that no known consumer group loses a message, unless its oldest one is too old."""
+        metadata, config = self._truth.metadata, leader.config
+        lost: dict[Subscription, list[tuple[int, Sent]]] = {}
+        for sent in self.missing():
+            newest = self._truth.by_body[sent.body][-1]
+            if newest.index < index and newest.topic.endswith(sent.to.topic) and not sent.to.kept:
+                age_ms = leader.machine.right_ms - peek_record(newest.record).store_timestamp_ms
+                lost.setdefault(sent.to, []).append((age_ms, sent))
+        may_need_room = any(member.was_short_of_room for member in self._group.all)
+        hours = config.file_reserved_hours if may_need_room else 24 * config.unread_reserved_days
+        for to, found in lost.items():
+            age_ms, sent = max(found, key=lambda one: one[0])
+            rows = metadata.offsets.get(to.group, {}).get(to.topic, {})
+            is_known = to.group in metadata.groups and any(row in QUEUE_IDS for row in rows)
+            if age_ms + _DRIFT_MS > hours * HOUR_MS or not is_known:
+                self._yielded.add(to)
+            what = f"{leader.name} removes the unread {sent} after {age_ms} ms"
+            require(to in self._yielded, "unread_messages_stay", what)
 
     def missing(self) -> list[Sent]:
         """Return the messages that consumers must still receive."""

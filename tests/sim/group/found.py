@@ -109,8 +109,8 @@ BEFORE_SLOW_SENDERS = [
     Found(0x188, "simulation: the operator chose a node by its log before a power loss"),
     Found(0x889, "simulation: files stopped expiring while copies still filled the disks"),
 ]
-# Add a new seed here.
-FOUND = [
+# In the runs of these seeds, unread messages keep no log files.
+BEFORE_HOLDS = [
     *BEFORE_SLOW_SENDERS,
     Found(0x50, "a follower had no room for the push with a removal, so it stayed full"),
     Found(0xE9, "the same, and the group needed that follower for its majority"),
@@ -121,4 +121,9 @@ FOUND = [
     ),
     Found(0x134668D94059, "simulation: a full disk had no room to reopen a transaction"),
     Found(0x326747E17E4D, "simulation: a store with an unread damaged entry was moved"),
+]
+# Add a new seed here.
+FOUND = [
+    *BEFORE_HOLDS,
+    Found(0x14983B767719, "offsets took the last room of all disks, so no node could lead"),
 ]

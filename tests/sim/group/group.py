@@ -40,7 +40,7 @@ from .member import Member, make_config
 from .observe import Observer
 from .promises import Promises
 from .rules import Rules
-from .run_settings import RunSettings, has_retries
+from .run_settings import RunSettings, has_holds, has_retries
 from .story import Story
 from .tearing import count_dropped_appends
 from .truth import Truth
@@ -107,6 +107,7 @@ class Group:
             "preferred_leader_id": ("n0",) if c.preferred else (),
             "max_pending_send_bytes": 8 << 20,
             "clean_file_forcibly_enable": c.clean_forcibly,
+            **({} if has_holds(self.seed) else {"unread_reserved_days": 0}),
             **(CHECKS_USERS if c.signed else {}),
             **(retrier.CONFIG if has_retries(self.seed) else {}),
             **(archive.CONFIG if c.archive else {}),

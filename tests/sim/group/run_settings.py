@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from .found import (
+    BEFORE_HOLDS,
     BEFORE_KEYS,
     BEFORE_LIMITS,
     BEFORE_MOVES,
@@ -149,6 +150,11 @@ def has_slow_senders(seed: int) -> bool:
     """Return whether transactions outlast their first check: in half of the runs with clients."""
     is_chosen = has_clients(seed) and seed // 16 % 2 == 1
     return is_chosen and all(found.seed != seed for found in BEFORE_SLOW_SENDERS)
+
+
+def has_holds(seed: int) -> bool:
+    """Return whether unread messages keep their log files: in six of seven runs."""
+    return seed % 7 != 6 and all(found.seed != seed for found in BEFORE_HOLDS)
 
 
 def has_archive(seed: int) -> bool:

@@ -4,13 +4,14 @@ import asyncio
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from itertools import count
+from itertools import count, product
 from random import Random
 
 import pytest
 
 from ledgermq.broker.log.disk_limits import DiskUse
 from ledgermq.broker.queues.pulls import PullStatus
+from ledgermq.broker.state.hidden_rows import LAST_USE_ID
 from ledgermq.dledger import peers
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.ids import Standing
@@ -21,7 +22,8 @@ from .consumer import Consumer
 from .group import Group
 from .member import Member
 from .run import Run
-from .subscriptions import BACKLOG
+from .run_settings import has_holds
+from .subscriptions import BACKLOG, EXPIRING
 from .test_member_changes import calm_group
 from .work import TOPICS
 
@@ -60,6 +62,75 @@ def test_every_kept_message_is_delivered(kind: str, size: int, seed: int) -> Non
         traffic._drain()
         group.deliveries.check_end()
         assert world.run_until(traffic._has_room, 30 * S)
+
+
+@pytest.mark.traceback("this node stops: ")
+@pytest.mark.parametrize(
+    ("seed", "size", "way"),
+    [
+        (1, 3000, "read"),
+        (1, 3000, "delete"),
+        *(
+            pytest.param(seed, size, way, marks=pytest.mark.thorough)
+            for seed, size, way in product((2, 4, 5), (50, 700), ("read", "delete"))
+        ),
+    ],
+)
+def test_a_group_that_unread_messages_have_filled_recovers(seed: int, size: int, way: str) -> None:
+    """Meanwhile another consumer group commits all the time, and nodes fail."""
+    with closing(Group(seed, SETTINGS)) as group:
+        assert has_holds(seed)
+        group.keep_files()
+        run, world, to = Run(group), group.world, EXPIRING
+        traffic, consumer = run.traffic, Consumer(group, group.deliveries, Random(seed), to)
+        run.form()
+
+        def is_refused() -> bool:
+            leader = group.leader()
+            return not leader or bool(leader.replica.gauge.any_refusal)
+
+        async def send() -> bool:
+            sent = traffic._producer._message(to, size)
+            sent.owed = await traffic._producer._send([sent], {}) is not None
+            return sent.owed
+
+        async def send_one() -> None:
+            while not await send():  # the faults have broken its connections
+                pass
+
+        async def fill() -> None:
+            await traffic._create(to)
+            await send_one()
+            await consumer._process(await consumer._pop(2000))
+            # As a heartbeat does.
+            group.leader().call(group.leader().replica.node.commit_offset, *to[:2], LAST_USE_ID, 1)
+            while not is_refused():
+                await send()
+
+        def commit(offset: int) -> None:
+            if leader := group.leader():
+                leader.call(leader.replica.node.commit_offset, "busy", to.topic, 0, offset % 2)
+
+        assert world.run_until(traffic._spawn(fill()).done, 60 * S)
+        assert len(group.deliveries.missing()) > 100
+        run.nemesis.start()
+        for step in range(600):
+            if step == 40:
+                run.nemesis.stop()
+                run.recover()
+            commit(step)
+            world.run(210 * MS)
+        assert group.truth.metadata.log_begin == 0
+        assert f"consumer group {to.group} holds" in group.leader().replica.gauge.any_refusal
+        if way == "read":
+            consumer.is_draining = True
+            traffic._spawn(consumer.run())
+            traffic._drain()
+            assert all(sent.consumed for sent in group.deliveries._sent.values() if sent.owed)
+        else:
+            group.leader().process.spawn(group.leader().replica.node.delete_group(to.group, False))
+        assert world.run_until(lambda: not is_refused(), 30 * S)
+        assert world.run_until(traffic._spawn(send_one()).done, 5 * S)
 
 
 def leave_behind(calm: Calm, last_files: int = 1, full_from: int = 2) -> Member:
