@@ -25,7 +25,7 @@ pytestmark = pytest.mark.interop
 
 RUN = uuid.uuid4().hex[:6]
 # flushDiskType -> clients that run all steps, clients that only send, consume and query.
-CLIENTS = {"ASYNC_FLUSH": ("4.9.5", "4.3.1"), "SYNC_FLUSH": ("5.3.3", "4.5.1")}
+CLIENTS = {"default": ("4.9.5", "4.3.1"), "SYNC_FLUSH": ("5.3.3", "4.5.1")}
 SENT, MORE = 20, 5
 QUICK_OFFSETS = {"flushConsumerOffsetInterval": "500"}
 
@@ -57,7 +57,7 @@ def flush(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def single(jdk: None, flush: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Masters]:
     folder = tmp_path_factory.mktemp(f"single-{flush}")
-    if flush == "ASYNC_FLUSH":
+    if flush == "default":
         broker = masters_under_test(folder, "broker-a", bare=True)
     else:
         conf = {"flushDiskType": flush} | QUICK_OFFSETS
@@ -77,7 +77,7 @@ def story(single: Masters, flush: str, tmp_path_factory: pytest.TempPathFactory)
             sessions[version] = stack.enter_context(client.session())
         _before(sessions[everything], sessions[few], everything, few)
         running = _files(node.folder / "store")
-        if flush == "ASYNC_FLUSH":
+        if flush == "default":
             status = single.terminate(node)
         else:
             _wait_for_saved_offsets(single, everything, few)
@@ -176,7 +176,7 @@ def _rows(text: str) -> list[list[str]]:
 
 
 def test_every_send_is_acknowledged_by_the_expected_broker(story: Story) -> None:
-    name = socket.gethostname() if story.flush == "ASYNC_FLUSH" else "broker-a"
+    name = socket.gethostname() if story.flush == "default" else "broker-a"
     for version, report in story.reports.items():
         sent = report.of("sent", "produce")
         assert [e["body"] for e in sent] == [f"produce-{i}" for i in range(SENT)], version
@@ -266,12 +266,12 @@ def test_store_has_upstreams_files(story: Story) -> None:
     tables = {f"config/{t}.json" for t in ("topics", "subscriptionGroup", "consumerOffset")}
     assert always | tables <= story.stopped
     assert ("abort" in story.stopped) == (story.flush == "SYNC_FLUSH")
-    if story.flush == "ASYNC_FLUSH":
+    if story.flush == "default":
         assert story.status == (143 if JAVA_PEER else 0)
 
 
 def test_java_s_mqadmin_shows_the_broker(story: Story, single: Masters) -> None:
-    name = socket.gethostname() if story.flush == "ASYNC_FLUSH" else "broker-a"
+    name = socket.gethostname() if story.flush == "default" else "broker-a"
     (row,) = _rows(story.printed["clusterList"])
     assert row[:4] == ["DefaultCluster", name, "0", single.nodes[0].address]
     status = _rows(story.printed["topicStatus"])

@@ -24,6 +24,8 @@ async def store_reports(
     }
     if loss := broker.registrar.lost_log.recent:
         found[StoreKind.KNOWN_LOST_LOG if loss.is_known else StoreKind.LOST_LOG] = str(loss)
+    if not broker.config.sync_flush:
+        found[StoreKind.ASYNC_FLUSH] = broker.config.sources.get("flush_disk_type", "its file")
     if engine.lost_unflushed:
         found[StoreKind.POWER_LOSS] = _ago(broker, broker.stats.boot_ms)
     if broker.config.in_group and broker.node.ready and not engine.begin_pos:

@@ -16,6 +16,7 @@ class StoreKind(StrEnum):
     KNOWN_LOST_LOG = "known_lost_log"
     NEW_GROUP = "new_group"
     POWER_LOSS = "power_loss"
+    ASYNC_FLUSH = "async_flush"
 
 
 class StoreReports(Body):

@@ -26,7 +26,7 @@ def test_shipped_masters_have_no_group(name: str) -> None:
     assert not config.enable_dleger_commit_log
     assert config.broker_id == 0
     assert config.broker_role == "ASYNC_MASTER"
-    assert config.flush_disk_type == "ASYNC_FLUSH"
+    assert config.flush_disk_type == "SYNC_FLUSH"
     assert (config.delete_when, config.file_reserved_hours) == (("04",), 48)
     assert config.broker_cluster_name == "DefaultCluster"
     assert "dleger" not in (CONF / name).read_text().lower()

@@ -87,6 +87,14 @@ async def test_a_restore_is_a_note_once(group: Brokers, tmp_path: Path) -> None:
     assert not (await group.start()).registrar.lost_log.is_expected
 
 
+@pytest.mark.parametrize("keys", [{}, {"flush_disk_type": "ASYNC_FLUSH"}], ids=["default", "async"])
+async def test_async_flush_is_a_note(tmp_path: Path, keys: dict[str, str]) -> None:
+    async with Brokers(tmp_path, name_servers=1, **keys) as group:
+        await registered(group)
+        code, said = await doctor(group)
+        assert (code, "has flushDiskType=ASYNC_FLUSH" in said) == (0, bool(keys))
+
+
 async def test_a_power_loss_with_async_flush_is_a_note(tmp_path: Path) -> None:
     async with Brokers(tmp_path, name_servers=1, flush_disk_type="ASYNC_FLUSH") as group:
         await group.create_topic("T")

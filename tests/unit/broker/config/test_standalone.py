@@ -107,7 +107,7 @@ def test_without_a_file_upstreams_defaults_apply() -> None:
     assert config.store_path_root_dir == Path.home() / "store"
     assert config.commit_log_dir == Path.home() / "store/commitlog"
     assert config.checkpoint_path == Path.home() / "store/checkpoint"
-    assert (config.broker_role, config.flush_disk_type) == ("ASYNC_MASTER", "ASYNC_FLUSH")
+    assert (config.broker_role, config.flush_disk_type) == ("ASYNC_MASTER", "SYNC_FLUSH")
 
 
 def test_broker_name_on_a_machine_without_host_name(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,7 +119,7 @@ def test_numeric_defaults_are_those_of_upstream() -> None:
     """Source: MessageStoreConfig of RocketMQ."""
     defaults = BrokerConfig()
     assert {KEYS[n].name: getattr(defaults, n) for n in KEYS if "flush" in n} == {
-        "flushDiskType": "ASYNC_FLUSH",
+        "flushDiskType": "SYNC_FLUSH",  # the one difference
         "flushIntervalCommitLog": 500,
         "flushCommitLogLeastPages": 4,
         "flushCommitLogThoroughInterval": 10_000,
