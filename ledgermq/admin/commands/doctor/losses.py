@@ -13,7 +13,7 @@ _NOTES = {
     StoreKind.POWER_LOSS: "The broker {address} started {}, after its machine went down. With"
     " ASYNC_FLUSH, the last messages are lost unless another node had them.",
     StoreKind.ASYNC_FLUSH: "The broker {address} has flushDiskType=ASYNC_FLUSH ({}), so a loss of"
-    " power can lose acknowledged messages. To prevent that, remove the key and restart the broker.",
+    " power can lose acknowledged messages. To prevent that, remove the key and restart it.",
 }
 
 

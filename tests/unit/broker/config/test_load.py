@@ -37,7 +37,7 @@ def test_reads_the_dledger_file_of_the_guide() -> None:
     assert config.raft_address == ("127.0.0.1", 40911)
     assert config.address == "10.0.0.7:30911"
     assert config.follower_broker_id == 1
-    assert config.sync_flush is False
+    assert config.sync_flush is True
     assert [re.sub(r".*n0\.conf:", "", w).split(":")[0] for w in warnings] == ["21", "39"]
     assert "key storePathCommitLog has no effect here: a group's log is in" in warnings[0]
     assert "key sendMessageThreadPoolNums has no effect here" in warnings[1]
@@ -125,6 +125,7 @@ def test_other_defaults_than_those_of_rocketmq_are_listed_as_differences() -> No
     differences = (ROOT / "docs" / "reference" / "differences.md").read_text()
     assert [key for key in others if f"`{key}" not in differences] == []
     assert others == {
+        "flushDiskType",
         "enablePropertyFilter",
         "inSyncReplicas",
         "maxTransferCountOnMessageInMemory",
