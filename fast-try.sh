@@ -5,8 +5,12 @@
 # Installs ledgermq into a virtual environment and calls its command `ledgermq`.
 
 bin=$(dirname "$(readlink -f -- "$0")")/bin
-# The environment of the last start, until the next stop.
-last_venv=${STORE_ROOT:-/tmp/rmqstore}/run/venv
+# The environment of the last start, until the next stop. The folder is that of default_folder in
+# ledgermq/local/cluster/settings.py.
+folder=~/rmqstore
+# shellcheck disable=SC3067  # dash, ash, bash and ksh have -O
+if [ -O /tmp/rmqstore ] && [ -O /tmp/rmqstore/run ]; then folder=/tmp/rmqstore; fi
+last_venv=${STORE_ROOT:-$folder}/run/venv
 if [ -z "${LEDGERMQ_VENV:-}" ] && [ -f "$last_venv" ]; then LEDGERMQ_VENV=$(cat "$last_venv"); fi
 unset ROCKETMQ_HOME
 . "$bin/python-run.sh"

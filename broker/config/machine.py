@@ -3,11 +3,13 @@
 import errno
 import os
 import re
+import shlex
 import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from ledgermq.base.config import store_folders
 from ledgermq.base.config.keys import keys_of
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.listening import is_closing, port_trouble
@@ -107,6 +109,7 @@ def check_machine(config: BrokerConfig, place: Place, machine: Machine) -> Findi
     _check_folders(config, place, found)
     _check_other_stores(config, place, machine, found)
     _check_kind_of_store(config, place, found)
+    _check_former_store(config, place, found)
     _check_security(config, found)
     _check_access(config, place, found)
     return found
@@ -327,6 +330,22 @@ def _check_other_stores(
                     " unless that broker will never start again"
                 )
             break
+
+
+def _check_former_store(config: BrokerConfig, place: Place, found: Findings) -> None:
+    """A node of a shipped file must not start empty while its store is at the former place."""
+    root, home = config.store_path_root_dir, store_folders.home_folder()
+    # A local cluster writes its files there, and it has chosen between the two folders itself.
+    is_local = config.file is not None and config.file.parent == home / "conf"
+    if not config.in_group or root.parent != home or is_local or has_store(config):
+        return
+    if store_folders.has_own(f"{root.name}/{config.dledger_dir.name}/identity.json"):
+        former, target = store_folders.FORMER_FOLDER / root.name, shlex.quote(str(home))
+        found.problems.append(
+            f"{place('store_path_root_dir')}: {root} has no store, but this node has one in"
+            f" {former}. Stop its broker, and move it: mkdir -p {target} && mv {former} {target}/"
+            " - or remove it to start empty"
+        )
 
 
 def _is_java_log(folder: Path) -> bool:

@@ -5,7 +5,7 @@ The commands `ledgermq` and `fast-try.sh` use it, and so can any program:
     from pathlib import Path
     from ledgermq.local import Cluster, on_free_ports
 
-    with Cluster(on_free_ports(Path("/tmp/mine"))) as cluster:    # starts, and stops at the end
+    with Cluster(on_free_ports(Path("mine"))) as cluster:    # starts, and stops at the end
         print(cluster.settings.name_server)                       # for NAMESRV_ADDR
         killed = cluster.kill_leader()                            # kill -9
         print(cluster.wait_for_leader(), "leads now")

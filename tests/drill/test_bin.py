@@ -107,7 +107,7 @@ def test_a_group_of_brokers_and_the_quickstart(
     for n in range(3):
         text = (ROOT / "conf" / "dledger" / f"broker-n{n}.conf").read_text()
         text = text.replace("127.0.0.1:9876", f"127.0.0.1:{port}")
-        text = text.replace("/tmp/rmqstore", str(shell.folder / "store"))
+        text = text.replace("~/rmqstore", str(shell.folder / "store"))
         text = re.sub("listenPort=.*", f"listenPort={port + 10 + 10 * n}", text)
         text = re.sub("dLegerPeers=.*", f"dLegerPeers={peers}", text)
         mine = shell.folder / f"broker-n{n}.conf"

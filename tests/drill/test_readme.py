@@ -48,7 +48,7 @@ def check_outputs(reader: Reader, page: str, shown: dict[str, str]) -> int:
     for block in blocks_of(ROOT / page):
         if block.line in outputs:
             printed = shown[block.file_name if block.language == "python" else block.text]
-            printed = printed.replace(reader.env["STORE_ROOT"], "/tmp/rmqstore")
+            printed = printed.replace(reader.env["STORE_ROOT"], "/home/you/rmqstore")
             missing = set(WORD.findall(outputs[block.line])) - set(WORD.findall(printed))
             assert not missing, f"{page}:{block.line}: {printed}"
     return len(outputs)

@@ -158,7 +158,7 @@ class Cluster(ClusterView):
             if not os.access(folder / name, os.W_OK):
                 raise TrialError(
                     f"Cannot write in {folder / name}; it may belong to another user.\n"
-                    "Choose another folder: STORE_ROOT=$HOME/rmqstore"
+                    "Choose another folder with STORE_ROOT."
                 )
         with (self.settings.run / "lock").open("w") as lock:
             try:

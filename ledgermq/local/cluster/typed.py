@@ -6,7 +6,7 @@ import shutil
 import sysconfig
 from pathlib import Path
 
-from .settings import DEFAULT_FOLDER, Settings
+from .settings import Settings, default_folder
 
 # fast-try.sh and the scripts in bin/ set it, because their readers type those.
 _CHECKOUT = "LEDGERMQ_CHECKOUT"
@@ -35,6 +35,6 @@ def program(name: str) -> str:
 
 def next_command(settings: Settings, *words: str) -> str:
     """Return a command on the cluster of these settings."""
-    elsewhere = str(settings.folder) != DEFAULT_FOLDER
+    elsewhere = settings.folder != default_folder()
     prefix = f'STORE_ROOT="{settings.folder}" ' if elsewhere else ""
     return f"{prefix}{program('ledgermq')} {' '.join(words)}"

@@ -112,7 +112,7 @@ def test_units_restart_and_have_restricted_rights(path: Path) -> None:
     assert service["NoNewPrivileges"] == service["ProtectHome"] == "true"
     assert service["ProtectSystem"] == "strict"
     assert service["CapabilityBoundingSet"] == ""
-    # systemd removes a private /tmp at each stop; the files of conf/dledger have their store there.
+    # systemd removes a private /tmp at each stop, also a store that a file has put there.
     assert "PrivateTmp" not in service
     # The service writes only to the folders that it may write to.
     assert service["WorkingDirectory"] == f"%S/{service['StateDirectory']}"
