@@ -16,6 +16,7 @@ from typing import Self
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.addresses import without_brackets
+from ledgermq.base.net.tls.settings import FILE_VARIABLE
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
 from ledgermq.local.machine.ports import check_ports, has_listener, is_free
@@ -262,7 +263,8 @@ class Cluster(ClusterView):
             raise TrialError(f"Cannot start {node.name} with {command[0]}: {e.strerror}") from e
 
     def _environment(self, node: Node) -> dict[str, str]:
-        return environment_of_processes() | {"ROCKETMQ_LOG_HOME": str(node.logs)}
+        tls = {FILE_VARIABLE: self.settings.tls_file} if self.settings.tls_file else {}
+        return environment_of_processes() | tls | {"ROCKETMQ_LOG_HOME": str(node.logs)}
 
     def _undo(self, nodes: Sequence[Node]) -> None:
         started = {node.name: self._started_pid(node) for node in nodes}

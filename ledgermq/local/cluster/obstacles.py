@@ -57,8 +57,8 @@ def no_response(members: Iterable[NodeState]) -> str:
     if not (silent := [each.name for each in members if each.works and not each.status]):
         return ""
     return (
-        f"There is no response from {listed(silent)}. Try again; a cluster with TLS needs"
-        " LEDGERMQ_TLS_FILE, as at its start."
+        f"There is no response from {listed(silent)}. Try again; if EXTRA_CONF has turned on TLS,"
+        " set LEDGERMQ_TLS_FILE."
     )
 
 

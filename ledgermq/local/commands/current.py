@@ -2,7 +2,10 @@
 
 import logging
 import os
+from dataclasses import replace
+from pathlib import Path
 
+from ledgermq.base.net.tls.settings import FILE_VARIABLE
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.settings import Settings, from_environment
 from ledgermq.local.cluster.typed import next_command
@@ -15,8 +18,17 @@ def wanted_settings() -> Settings:
 
 
 def stored_settings() -> Settings:
-    """Return the settings of the last start."""
-    return wanted_settings().stored()
+    """Return the settings of the last start, and let this process connect with its TLS file."""
+    return with_tls_file(wanted_settings().stored())
+
+
+def with_tls_file(stored: Settings) -> Settings:
+    """Give this process's clients the cluster's TLS file, unless the environment names another."""
+    file = wanted_settings().tls_file or stored.tls_file
+    # `stop` and `clean` must work after the file was removed.
+    if file and Path(file).is_file():
+        os.environ[FILE_VARIABLE] = file
+    return replace(stored, tls_file=file)
 
 
 def running_cluster() -> Cluster:

@@ -61,8 +61,8 @@ def start(deployment: str, *, shows: bool, is_proxied: bool) -> None:
 
 
 def _start(settings: Settings, *, is_proxied: bool) -> None:
-    before = Cluster(settings.stored())
-    running = before.running()
+    running = Cluster(settings.stored()).running()
+    before = Cluster(stored_settings() if running else settings)
     cluster = _joined(before, settings.deployment) if running else _new(settings, is_proxied)
     missing = [node for node in cluster.nodes if not cluster.pid(node)]
     if missing and running:
