@@ -93,7 +93,9 @@ class Coordinator(BrokerService):
         self.locks = OrderLocks(LockRows(node, engine.terms))
         self._lock_life = LockLife(self.locks, engine, clients)
         self._moments = LatestMoments(engine, clients)
-        self.resets = PendingResets(clients, pulls.wake_topic)
+        self.resets = PendingResets(
+            engine, clients, pulls.wake_topic, writer.commit_offsets, is_slave=config.is_slave
+        )
         self.finished = FinishedNotes()
         self.layouts = Layouts(
             node, config, clients, self.locks, other_groups, switches, pulls.wake_topic
@@ -186,6 +188,7 @@ class Coordinator(BrokerService):
                     await self.node.put_offsets(some)
                 finally:  # they may be committed despite an error
                     self.publish(OffsetsReset(some, is_commit))
+        await self.resets.commit(offsets)
 
     async def delete_group(self, group: str, *, with_offsets: bool) -> None:
         """Delete a consumer group. Its leases and retries end only together with its offsets.
