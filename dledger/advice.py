@@ -39,6 +39,11 @@ def about_bootstrap(node: LogServer) -> str:
             f". It refuses that without {names.set_aside}, because the group would lose the entries"
             f" {stranded.first.log_index} to {stranded.last} behind the damage"
         )
+    if node.has_removed_early:
+        rest += (
+            f". It has removed log files early, and refuses that: to lose their {names.entries},"
+            f" {names.force}"
+        )
     return (
         "no leader: too many nodes of this group have an empty or damaged store. Bring their"
         " disks back, and start a node whose removal was interrupted. If that is not possible,"

@@ -30,11 +30,16 @@ class LogComparison:
         core: RaftCore,
         step: Callable[[Event], None],
         stop: Callable[[Exception], None],
-        skipped_to: int = 0,
+        lacked: range = range(0),
+        *,
+        is_early: bool = False,
     ) -> None:
-        """`skipped_to` is this log's first entry, if the files before it are missing."""
+        """`lacked` are the entries before this log's begin that the group may still need.
+
+        Their files are missing, or a full disk has removed them early (`is_early`).
+        """
         self._core, self._step, self._stop = core, step, stop
-        self._skipped_to, self._names = skipped_to, core.names
+        self._lacked, self._is_early, self._names = lacked, is_early, core.names
         self.is_refused = False
         # Why each node forbids the bootstrap, with its log's end for their order.
         self._objections: dict[NodeId, tuple[int, int, str]] = {}
@@ -48,12 +53,18 @@ class LogComparison:
         self._compared.add(peer)
         # The present end: this node may have led already, and given entries to the other one.
         own, node = Report.of(self._core, has_bootstrap=True), f"{peer} at {join_address(*address)}"
-        # Of two logs with the same end, the one that still has its oldest files is longer.
-        is_same_end = (end.term, end.index) == (own.term, own.index)
-        has_older = is_same_end and end.begin < self._skipped_to
-        if (end.term, end.index) <= (own.term, own.index) and not has_older:
+        theirs, ours = (end.term, end.index), (own.term, own.index)
+        has_older = max(end.begin, self._lacked.start) < min(end.index + 1, self._lacked.stop)
+        if theirs <= ours and not has_older:
             return
-        if end.has_bootstrap:
+        if theirs < ours:
+            reason = (
+                f"{node} has old log files that this node lacks, but a shorter log ({end}) than"
+                f" this node ({own}). To keep those files' {self._names.entries} instead of the"
+                f" newest ones, restart {peer} with {self._names.recover}, and {self._names.force}"
+            )
+            self._objections[peer] = (end.term, end.index, reason)
+        elif end.has_bootstrap:
             log.warning("%s has %s too, and a longer log: it may lead", node, self._names.recover)
             self._gives_way = True
         elif end.term >= own.term + FAR_TERMS and self._core.is_copy:
@@ -61,7 +72,7 @@ class LogComparison:
             self._gives_way = True
         else:
             what = f"a longer log ({end}) than this node ({own})"
-            if has_older:
+            if theirs == ours:
                 what = "old log files that this node lacks"
             reason = (
                 f"{node} has {what}. Start this node without {self._names.recover}. If no leader"
@@ -87,6 +98,14 @@ class LogComparison:
             raise CallerError(
                 f"{names.recover} is refused: {reason}. To lose the {names.entries} that only the"
                 f" other node has, {names.force}, and start that node with another {names.folder}"
+            )
+        if self._is_early and not self._gives_way:
+            self.is_refused = True
+            others = ", ".join(sorted({*members} - {self._core.self_id})) or "another node"
+            raise CallerError(
+                f"{names.recover} is refused: this node has removed log files on a full disk before"
+                f" it had the copies of their kept and delayed {names.entries}. Use the longest log"
+                f" of {others}, or a backup. To lose those {names.entries}, {names.force}"
             )
         if missing := ", ".join(sorted({*members} - self._compared)):
             if self._core.last_index == NONE and not self._gives_way:

@@ -9,7 +9,7 @@ until all nodes of the group agree (docs/adr/0002).
 import os
 import shutil
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -25,12 +25,14 @@ from ledgermq.dledger.disk import PRIVATE_SUFFIX, OsDisk, ensure_folder
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.store import fence
+from ledgermq.dledger.store.early_removal import EarlyRemoval
 from ledgermq.dledger.store.hard_state import HardState
 from ledgermq.dledger.store.recovery import open_ledger
 from ledgermq.dledger.store.restored import begin_restore, finish_restore, mark_as_replacement
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import SnapshotStore
 
+from .completeness import Committed, refuse_early_removal, refuse_if_behind
 from .restored_members import last_voters, require_recent_backup
 
 _PART_BYTES: Final = 4 << 20
@@ -39,15 +41,24 @@ _DISK: Final = OsDisk()
 Report = Callable[[str], None]
 
 
-def back_up(config: BrokerConfig, backup: Path, report: Report) -> None:
+def back_up(
+    config: BrokerConfig,
+    backup: Path,
+    report: Report,
+    others: Sequence[Committed] = (),
+    *,
+    force: bool = False,
+) -> None:
     """Copy the store of a broker to `backup`, and check every message of the copy.
 
     Args:
         backup: a new folder, which appears when it is complete.
         report: gets a line of text for each step.
+        others: what the other nodes had committed before this call; the copy must have it.
+        force: even if the node has removed files early.
 
     Raises:
-        CallerError: `backup` exists, or there is no store.
+        CallerError: `backup` exists, there is no store, or the copy would lack messages.
         DamagedError: a message is damaged.
         DiskFullError: no room.
         StorageError: a disk failed.
@@ -58,6 +69,12 @@ def back_up(config: BrokerConfig, backup: Path, report: Report) -> None:
         raise CallerError(f"{backup} exists. Name a new folder")
     if not _log_files(log):
         raise CallerError(f"{log} has no messages. Name the broker's file with -c")
+
+    def check_mark() -> None:
+        if config.in_group and not force and EarlyRemoval(config.dledger_dir, _DISK).is_marked:
+            refuse_early_removal(others)
+
+    check_mark()
     part = backup.with_name(f"{backup.name}.unfinished")
     shutil.rmtree(part, ignore_errors=True)
     try:
@@ -73,11 +90,12 @@ def back_up(config: BrokerConfig, backup: Path, report: Report) -> None:
             copied = {path.name for path in _log_files(part / log_name)}
             rest = [path for path in _log_files(log) if path.name not in copied]
             _copy_log(rest, part / log_name, report)
+        check_mark()
         if config.in_group:
             _forget_promises(part)
         report("checking every message")
         kept = {name: part / name for name in (*places, log_name)}
-        _check(kept, config.mapped_file_size_commit_log)
+        _check(kept, config.mapped_file_size_commit_log, others)
         with translated_errors(backup, "write"):
             _DISK.rename(part, backup)
             _DISK.sync_folder(backup.parent)
@@ -300,19 +318,23 @@ def _forget_promises(folder: Path) -> None:
 # --- checking -------------------------------------------------------------------------------------
 
 
-def _check(places: dict[str, Path], segment_bytes: int) -> None:
+def _check(places: dict[str, Path], segment_bytes: int, others: Sequence[Committed] = ()) -> None:
     """Read the whole log as a start does, and note its end.
 
     Raises:
         DamagedError: a message is damaged that was on disk when the small files were copied.
+        CallerError: the log lacks what one of the `others` has committed.
     """
     if "data" in places:
-        _check_entries(places["mark"].parent, places["data"], segment_bytes)
+        _check_entries(places["mark"].parent, places["data"], segment_bytes, others)
     else:
-        _check_records(places["checkpoint"], places["commitlog"], segment_bytes)
+        end_pos = _check_records(places["checkpoint"], places["commitlog"], segment_bytes)
+        refuse_if_behind(others, lambda other: other.end <= end_pos)
 
 
-def _check_entries(folder: Path, data: Path, segment_bytes: int) -> None:
+def _check_entries(
+    folder: Path, data: Path, segment_bytes: int, others: Sequence[Committed]
+) -> None:
     newest = SnapshotStore(folder / "snapshot").index
     ledger = open_ledger(
         folder, segment_bytes, data, verify_from=0, snapshot_index=newest, names=BROKER_NAMES
@@ -321,10 +343,20 @@ def _check_entries(folder: Path, data: Path, segment_bytes: int) -> None:
     if ledger.damage is not None and ledger.end_index < mark.index:
         ledger.abandon()
         raise ledger.damage
-    ledger.close(mark.commit)
+
+    def holds(other: Committed) -> bool:
+        # A deposed leader may have other entries at the same indexes.
+        if other.term is not None and ledger.begin.index <= other.end <= ledger.end_index:
+            return ledger.header_of(other.end).term == other.term
+        return other.end <= ledger.end_index
+
+    try:
+        refuse_if_behind(others, holds)
+    finally:
+        ledger.close(mark.commit)
 
 
-def _check_records(path: Path, folder: Path, segment_bytes: int) -> None:
+def _check_records(path: Path, folder: Path, segment_bytes: int) -> int:
     checkpoint = Checkpoint(path)
     # The second position: from where on queues are made, and so from where on the log is read.
     checkpoint.mark = Mark(checkpoint.mark.flushed_pos if checkpoint.mark else 0, 0)
@@ -332,3 +364,4 @@ def _check_records(path: Path, folder: Path, segment_bytes: int) -> None:
     log.close()
     checkpoint.save(StoreTimes(), Mark(log.end_pos, log.begin_pos))
     checkpoint.close()
+    return log.end_pos

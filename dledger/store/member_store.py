@@ -19,6 +19,7 @@ from ledgermq.dledger.names import NODE_NAMES, Names
 
 from . import fence
 from .copy_marker import CopyMarker
+from .early_removal import EarlyRemoval
 from .entry_index import UNIT_BYTES
 from .hard_state import HardState
 from .identity import StoreIdentity
@@ -51,6 +52,7 @@ class MemberStore:
         marker: detects a copy that has overwritten the store; the LogServer advances it.
         lifted_version: member lists up to this term and index cannot fence it; see `fence.py`.
         replaces: it was restored in place of a group that the operator has given up.
+        early_removal: whether the log lacks files and the copies of their entries.
         earlier_election_ms: the longest minimum election timeout that earlier processes may
             have promised to a leader.
         lost_lists: `identity.json` was lost, so some member lists may exist only in the log.
@@ -168,6 +170,7 @@ class MemberStore:
             raise FencedError(folder, self._identity.store_id, self._names)
         self.lifted_version = fence.lifted_version(folder, disk)
         self.restored_term = restored_term(folder, disk, self._names)
+        self.early_removal = EarlyRemoval(folder, disk)
         self.replaces = disk.exists(folder / REPLACES)
 
     def fence(self, replacement: Record) -> FencedError:

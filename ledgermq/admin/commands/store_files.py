@@ -21,6 +21,7 @@ from ledgermq.broker.store_tools.export_store import write_java_store
 from ledgermq.broker.store_tools.import_store import import_java_store
 
 from . import archive
+from .other_nodes import committed_elsewhere
 
 
 def _report(line: str) -> None:
@@ -44,19 +45,23 @@ def _backup_option(*, required: bool) -> Callable[[Any], Any]:
     "backupStore",
     cls=Command,
     help="Copy the store of a broker into a new folder, while the broker runs or not. Type it"
-    " on the broker's machine, as its user. The backup has the broker's data as of its start.",
+    " on the broker's machine, as its user. The backup has the broker's data as of its start."
+    " The command fails if another node that it can reach has committed more, or if this one has"
+    " removed log files early on a full disk.",
     examples="""
         mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup/monday
     """,
 )
 @CONFIG_FILE
 @_backup_option(required=True)
+@click.option("--force", is_flag=True, help="Copy the store even if it lacks messages.")
 @JSON_OPTION
-def backup_store(config_file: Path | None, folder: Path, as_json: bool) -> None:
+def backup_store(config_file: Path | None, folder: Path, force: bool, as_json: bool) -> None:
     """Copy the files, and check the copy."""
     with reported_errors():
         config, _ = load_config(config_file, {}, os.environ)
-        backup.back_up(config, folder, _report)
+        others = [] if force else asyncio.run(committed_elsewhere(config, _report))
+        backup.back_up(config, folder, _report, others, force=force)
         done = "{store} is in {backup}, and every message there is whole."
         _show(config, folder, done, as_json=as_json)
 

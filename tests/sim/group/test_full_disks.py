@@ -135,6 +135,7 @@ def test_a_follower_that_has_removed_files_early_lets_no_consumer_skip_them(
             full.replica.log.ledger.append_copied = no_room
             calm.wait(2 * S)
             assert (full.replica.log.core.leader is None) == (restarts == "alone")
+        assert full.replica.log.has_removed_early
         assert "cannot tell yet" in str(pull_first(calm, full).exception())
         full.end()
         for member in calm.group.all:
@@ -142,6 +143,7 @@ def test_a_follower_that_has_removed_files_early_lets_no_consumer_skip_them(
                 member.start()
         assert world.run_until(calm.run.converged, 10 * S)
         assert pull_first(calm, full).result().status is PullStatus.OFFSET_TOO_SMALL
+        assert world.run_until(lambda: not full.replica.log.has_removed_early, 5 * S)
 
 
 def no_room(*_: object) -> None:

@@ -46,3 +46,24 @@ def test_copy_joins_nodes_that_were_bootstrapped_and_restarted():
     comparison.on_report("n1", ("127.0.0.1", 1), Report(1003, 9, False, (), (), False, 0))
     comparison.decide(["n1"])
     assert events == [Bootstrap(is_allowed=False)]
+
+
+@pytest.mark.parametrize(("last", "is_refused"), [(1, False), (4, True)])
+def test_a_shorter_log_counts_if_it_has_the_missing_files(last, is_refused):
+    core = SimpleNamespace(self_id="n0", log=SimpleNamespace(last_term=1), last_index=9)
+    core.names, events = BROKER_NAMES, []
+    comparison = LogComparison(core, events.append, pytest.fail, range(3, 6))
+    comparison.on_report("n1", ("127.0.0.1", 1), Report(1, last, False, (), (), False, 0))
+    if is_refused:
+        with pytest.raises(CallerError, match=r"n1 at .* has old log files that this node lacks"):
+            comparison.decide(["n1"])
+    else:
+        comparison.decide(["n1"])
+    assert events == ([] if is_refused else [Bootstrap()])
+
+
+def test_an_early_removal_is_refused_without_any_other_node():
+    core = SimpleNamespace(self_id="n0", names=BROKER_NAMES)
+    comparison = LogComparison(core, pytest.fail, pytest.fail, range(5), is_early=True)
+    with pytest.raises(CallerError, match=r"on a full disk.*log of n1, n2.*add --force"):
+        comparison.decide(["n0", "n1", "n2"])

@@ -10,6 +10,7 @@ from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.queues.queue_snapshot import Progress, encode_head, encode_queues
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.store_tools.backup import back_up, restore
+from ledgermq.broker.store_tools.completeness import Committed
 from ledgermq.dledger.errors import CallerError, DamagedError
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store.member_store import MemberStore
@@ -70,6 +71,21 @@ def test_a_node_returns_without_its_vote(tmp_path: Path, member: MemberStore) ->
         state = store.hard_state
         assert (state.term, state.vote, store.standing) == (3, None, Standing.LOST)
         store.close(None)
+
+
+def test_a_copy_must_have_what_others_have_committed(tmp_path: Path, member: MemberStore) -> None:
+    config, term = node(tmp_path / "n0"), member.ledger.header_of(9).term
+    for ahead in Committed("n1", 10, term), Committed("n1", 9, term + 1):
+        with pytest.raises(CallerError, match="lacks entries that n1 has"):
+            back_up(config, tmp_path / "backup", quiet, [Committed("n2", 3), ahead])
+    back_up(config, tmp_path / "backup", quiet, [Committed("n1", 9, term)])
+
+
+def test_an_early_removal_needs_force(tmp_path: Path, member: MemberStore) -> None:
+    member.early_removal.save(is_marked=True)
+    with pytest.raises(CallerError, match=r"removed log files on a full disk.*Back up n1"):
+        back_up(node(tmp_path / "n0"), tmp_path / "backup", quiet, [Committed("n1", 9)])
+    back_up(node(tmp_path / "n0"), tmp_path / "backup", quiet, force=True)
 
 
 def test_a_node_that_is_being_filled_is_refused(tmp_path: Path, member: MemberStore) -> None:

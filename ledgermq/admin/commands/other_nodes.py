@@ -1,0 +1,86 @@
+"""Asks the other nodes of a broker's group, or its master and slaves, what they have committed."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net.address_server import fetch
+from ledgermq.base.net.tls.contexts import client_tls
+from ledgermq.broker.config.access import read_access
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.store_tools.completeness import Committed
+from ledgermq.client.admin.brokers import RUNTIME_INFO_TIMEOUT_MS, runtime_infos
+from ledgermq.client.admin.name_servers import cluster_infos
+from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.client.connection.signing import keys_of
+
+# A healthy follower under load gets the entries within this time.
+_CATCH_UP_MS: Final = 5000
+_PAUSE_S: Final = 0.05
+
+
+async def committed_elsewhere(
+    config: BrokerConfig, report: Callable[[str], None]
+) -> list[Committed]:
+    """Return what the reachable nodes have committed, and give this node time to get it.
+
+    The requests have the keys and the TLS of the broker's own files.
+    """
+    access = read_access(config)
+    keys = access.own_keys or access.rules.any_account or config.init_authentication_user
+    tls = client_tls(config.tls) or False
+    session = Session(
+        await _name_servers(config), RUNTIME_INFO_TIMEOUT_MS, keys or keys_of(None, None), tls=tls
+    )
+    async with session:
+        own, listed = await asyncio.gather(_own_status(session, config), _listed(session, config))
+        addresses = sorted((listed | {own.leader if own else ""}) - {"", config.address})
+        others = []
+        for address, status in (await runtime_infos(session, addresses)).items():
+            if isinstance(status, LedgerMQError):
+                report(f"not compared with {address}: {status}")
+            elif bool(status.node) == config.in_group:
+                others.append(_committed(address, status))
+        if not others and (len(config.dleger_peers) > 1 or config.is_slave):
+            report("no other node can be reached, so this store may lack their newest messages")
+        end, deadline_ms = max((one.end for one in others), default=-1), mono_ms() + _CATCH_UP_MS
+        while own and _committed("", own).end < end and mono_ms() < deadline_ms:
+            await asyncio.sleep(_PAUSE_S)
+            own = await _own_status(session, config)
+    return others
+
+
+async def _name_servers(config: BrokerConfig) -> list[str]:
+    with suppress(OSError, ValueError):
+        if config.uses_address_server:
+            return await fetch(config.address_server_url, RUNTIME_INFO_TIMEOUT_MS / 1000)
+    return list(config.namesrv_addr)
+
+
+async def _own_status(session: Session, config: BrokerConfig) -> BrokerStatus | None:
+    """Return None if the node does not respond, or another one has its address."""
+    [status] = (await runtime_infos(session, [config.address])).values()
+    name = config.dleger_self_id if config.in_group else ""
+    return status if isinstance(status, BrokerStatus) and status.node == name else None
+
+
+async def _listed(session: Session, config: BrokerConfig) -> set[str]:
+    """Return the addresses that the name servers have under the broker's name."""
+    found: set[str] = set()
+    with suppress(LedgerMQError):
+        for info in (await cluster_infos(session))[0].values():
+            group = info.broker_addr_table.get(config.broker_name)
+            if group and group.cluster == config.broker_cluster_name:
+                found.update(group.broker_addrs.values())
+    return found
+
+
+def _committed(address: str, status: BrokerStatus) -> Committed:
+    if not status.node:
+        return Committed(f"the broker at {address}", status.log_end)
+    terms = (term for term, first in status.terms.items() if first <= status.commit_index)
+    return Committed(f"{status.node} at {address}", status.commit_index, max(terms, default=None))
