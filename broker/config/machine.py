@@ -343,8 +343,8 @@ def _check_former_store(config: BrokerConfig, place: Place, found: Findings) -> 
         former, target = store_folders.FORMER_FOLDER / root.name, shlex.quote(str(home))
         found.problems.append(
             f"{place('store_path_root_dir')}: {root} has no store, but this node has one in"
-            f" {former}. Stop its broker, and move it: mkdir -p {target} && mv {former} {target}/"
-            " - or remove it to start empty"
+            f" {former}. Remove that to start empty, or stop its broker and move it:"
+            f" mkdir -p {target} && mv {former} {target}/"
         )
 
 

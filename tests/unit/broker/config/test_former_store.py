@@ -30,7 +30,7 @@ def problems(file: Path) -> list[str]:
 
 def test_the_node_starts_after_the_command_in_its_error() -> None:
     [problem] = problems(SHIPPED / "broker-n0.conf")
-    subprocess.run(["sh", "-c", problem.split("move it: ")[1].split(" - or")[0]], check=True)
+    subprocess.run(["sh", "-c", problem.split("move it: ")[1]], check=True)
     assert (Path.home() / "rmqstore/node00/dledger-n0/identity.json").exists()
     assert not problems(SHIPPED / "broker-n0.conf")
 
