@@ -92,7 +92,7 @@ class Coordinator(BrokerService):
         self.manager = ClientManager(clients, node, config, self._members_changed)
         self.locks = OrderLocks(LockRows(node, engine.terms))
         self._lock_life = LockLife(self.locks, engine, clients)
-        self._moments = LatestMoments(engine, clients)
+        self.moments = LatestMoments(engine, clients)
         self.resets = PendingResets(
             engine, clients, pulls.wake_topic, writer.commit_offsets, is_slave=config.is_slave
         )
@@ -122,7 +122,7 @@ class Coordinator(BrokerService):
             popped,
             self.finished,
             self.layouts,
-            self._moments,
+            self.moments,
             self.skips,
             self.filters,
             self.lite,
@@ -144,7 +144,7 @@ class Coordinator(BrokerService):
         if self.clients.member(event.group, connection):
             self.publish(event)
         else:  # it has left meanwhile, but its "latest" still counts
-            self._moments.apply(event)
+            self.moments.apply(event)
 
     def _members_changed(self, change: HeartbeatChange) -> None:
         for event in change.left:
