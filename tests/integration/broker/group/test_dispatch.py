@@ -433,7 +433,7 @@ async def test_tags_codes_are_javas_hashes(tmp_path: Path) -> None:
 
 
 async def test_an_answer_that_breaks_does_not_stop_the_dispatch(tmp_path: Path) -> None:
-    async with Brokers(tmp_path) as group:
+    async with Brokers(tmp_path, flush_disk_type="ASYNC_FLUSH") as group:
         await group.create_topic("T")
         app = await group.leader()
 

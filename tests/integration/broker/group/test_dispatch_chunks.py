@@ -237,7 +237,7 @@ async def test_queue_offsets_of_a_failed_write_are_used_again(
     def full(*_: object) -> None:
         raise DiskFullError("data: no room left on the device")
 
-    async with Brokers(tmp_path) as group:
+    async with Brokers(tmp_path, flush_disk_type="ASYNC_FLUSH") as group:
         await group.create_topic("T", 2)
         app = await group.leader()
         held = HeldCommits(app)

@@ -31,7 +31,7 @@ async def test_a_queue_offset_that_is_not_the_next_stops_the_node(
 @pytest.mark.parametrize("source", ["memory", "disk"])
 async def test_uncommitted_messages_are_invisible(source: str, tmp_path: Path) -> None:
     """The log holds more than is committed nearly always: at the leader and at followers."""
-    async with Brokers(tmp_path) as group:
+    async with Brokers(tmp_path, flush_disk_type="ASYNC_FLUSH") as group:
         await group.create_topic("T")
         app = await group.leader()
         committed = app.dispatcher.committed

@@ -125,7 +125,7 @@ async def test_async_flush_answers_after_write(tmp_path: Path) -> None:
         "flush_interval_commit_log_ms": 10,
         "flush_commit_log_least_pages": 0,
     }
-    async with StandaloneBroker(tmp_path, **config) as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="ASYNC_FLUSH", **config) as broker:
         disk = await with_topic(broker)
         disk.hold("commitlog")
         assert await broker.send("T", b"a") == 0
@@ -143,7 +143,7 @@ async def test_few_pages_wait_for_the_thorough_flush(tmp_path: Path) -> None:
         "flush_commit_log_thorough_interval_ms": 3_600_000,
         "flush_interval_consume_queue_ms": 3_600_000,
     }
-    async with StandaloneBroker(tmp_path, **config) as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="ASYNC_FLUSH", **config) as broker:
         disk = await with_topic(broker)
         disk.calls.clear()
         await broker.send("T", bytes(5000))
@@ -249,7 +249,9 @@ async def test_stop_between_two_writes_answers_the_staged_appends(tmp_path: Path
 
 
 async def test_a_stop_while_all_is_put_on_disk_is_clean(tmp_path: Path) -> None:
-    broker = StandaloneBroker(tmp_path, flush_interval_commit_log_ms=3_600_000)
+    broker = StandaloneBroker(
+        tmp_path, flush_disk_type="ASYNC_FLUSH", flush_interval_commit_log_ms=3_600_000
+    )
     await broker.start()
     disk = await with_topic(broker)
     await broker.send("T", b"0")

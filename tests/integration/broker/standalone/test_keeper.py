@@ -49,7 +49,7 @@ def synced_parts(disk: FaultyDisk) -> list[str]:
 
 
 async def test_queues_and_log_are_on_disk_before_the_mark(tmp_path: Path) -> None:
-    async with StandaloneBroker(tmp_path, **IDLE) as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="ASYNC_FLUSH", **IDLE) as broker:
         await broker.create_topic("T")
         await broker.fill(15)
         before = marked(broker)
@@ -80,7 +80,7 @@ async def test_checkpoint_makes_upstream_index_the_newest_file_again(tmp_path: P
 
 @pytest.mark.parametrize("part", ["consumequeue", "commitlog", "snapshot"])
 async def test_there_is_no_mark_while_a_part_is_not_on_disk(tmp_path: Path, part: str) -> None:
-    async with StandaloneBroker(tmp_path, **BUSY) as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="ASYNC_FLUSH", **BUSY) as broker:
         await broker.create_topic("T")
         await saved(broker)
         before = marked(broker)

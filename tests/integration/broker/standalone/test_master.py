@@ -174,7 +174,7 @@ async def test_a_running_brokers_files_are_enough(tmp_path: Path) -> None:
 
 async def test_units_of_lost_messages_are_removed(tmp_path: Path) -> None:
     """ASYNC_FLUSH: the queue's file was on the disk before the log was."""
-    async with StandaloneBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="ASYNC_FLUSH") as broker:
         await broker.create_topic("A")
         await broker.create_topic("T")
         kept = await broker.fill(5)

@@ -218,7 +218,7 @@ async def test_deleted_topic_stays_deleted_after_rebuild(tmp_path: Path) -> None
 
 async def test_deletion_is_saved_before_files_are_removed(tmp_path: Path) -> None:
     """Copies of the files at each sync and each removal of a deletion: a kill at any point."""
-    async with StandaloneBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="ASYNC_FLUSH") as broker:
         disk = broker.disk
         await with_group(broker, 12)
         await broker.create_topic("U")
@@ -414,7 +414,7 @@ async def test_unknown_names_create_no_queue(tmp_path: Path) -> None:
 
 async def test_offsets_wait_for_the_sync_of_the_log(tmp_path: Path) -> None:
     """A group is never ahead of the log; later offsets do not overtake earlier ones."""
-    async with StandaloneBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="ASYNC_FLUSH") as broker:
         await broker.create_topic("T")
         await broker.create_group("CG")
         node, metadata = broker.app.node, broker.app.metadata
