@@ -6,6 +6,7 @@ Options, files and texts: the subcommands of the same names of RocketMQ 4.9 and 
 import codecs
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Generic
@@ -20,7 +21,7 @@ from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.base.errors import PeerError
 from ledgermq.client.admin.brokers import broker_config
 from ledgermq.client.admin.groups import group_table, is_own_group, put_groups
-from ledgermq.client.admin.hidden_messages import warn_of_hiding
+from ledgermq.client.admin.hidden_messages import reporting_queues
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import put_topics, system_topics, topic_table
 from ledgermq.client.admin.updates import (
@@ -195,7 +196,7 @@ async def update_topic_list(
 ) -> None:
     """Send the topics to the leaders."""
     entries = _read(path, _TOPICS, TopicConfig)
-    async with common.session() as session:
+    async with common.session() as session, AsyncExitStack() as reports:
 
         async def plan(
             leaders: list[str], *, warns: bool = False
@@ -209,7 +210,9 @@ async def update_topic_list(
                 entry.add_to(batches, f"topic {name}", updates)
                 if warns:
                     await warn_of_reordering(session, name, queues_after(updates))
-                    await warn_of_hiding(session, updates, output.warn)
+                    await reports.enter_async_context(
+                        reporting_queues(session, updates, output.warn)
+                    )
             return batches
 
         async def put(addr: str, topics: list[TopicConfig]) -> None:

@@ -12,7 +12,7 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.client.admin.hidden_messages import warn_of_hiding
+from ledgermq.client.admin.hidden_messages import reporting_queues
 from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, get_value, put_value
 from ledgermq.client.admin.reordering import would_reorder
@@ -93,11 +93,11 @@ async def update_topic(
         )
         queues = queues_after(updates)
         await warn_of_reordering(session, topic, queues)
-        await warn_of_hiding(session, updates, output.warn)
         layout = await first_layout(session, {name: queues[a] for name, a in leaders.items()})
         for addr, update in updates.items():
             sent = update.inherited(changes) + changes
-            await put_topic(session, addr, update.after, sent, layout)
+            async with reporting_queues(session, {addr: update}, output.warn):
+                await put_topic(session, addr, update.after, sent, layout)
             if not common.as_json:
                 output.print_line(f"create topic to {addr} success.")
             output.show_changes(f"topic {topic}", addr, update.differences(changes))

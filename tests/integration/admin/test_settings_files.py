@@ -65,10 +65,8 @@ async def test_exported_settings_can_be_imported(name_server, broker, tmp_path):
     ):
         result = await mqadmin(command, *where, "-f", str(path))
         assert f"to {broker.address} success, please check the result later" in result.out
-        assert broker.asked[-1].code == code
-        (found,) = (
-            list(getattr(sent.decode(broker.asked[-1].body), f)) for f in sent.__struct_fields__
-        )
+        (put,) = (asked for asked in broker.asked if asked.code == code)
+        (found,) = (list(getattr(sent.decode(put.body), f)) for f in sent.__struct_fields__)
         assert found == table[:1]
 
 

@@ -409,7 +409,7 @@ async def test_dead_letters_show_topic_key_error_and_attempts(
     def fail(_: object) -> None:
         raise ValueError(MARKUP)
 
-    consumer = Consumer("post", "Orders", where, max_retries=1, retry_delay=0)
+    consumer = Consumer("post", "Orders", where, start="latest", max_retries=1, retry_delay=0)
     async with Admin(where) as admin, Producer("shop", where) as producer, consumer:
         running = asyncio.create_task(consumer.run(fail))
         await producer.send("Orders", "parcel", tag="late", key="Ann", keys=["7"])

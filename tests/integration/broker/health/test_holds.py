@@ -72,7 +72,7 @@ async def test_only_groups_that_still_want_a_topic_hold_it(site: Site) -> None:
     mute = "-g", "muted", "--attributes", "+health.muted=true"
     await mqadmin("updateSubGroup", "-n", site.where, "-c", CLUSTER, *mute)
     await app.node.delete_group("deleted", clean_offsets=False)
-    async with SimpleConsumer("moved", "Clicks", site.where):
+    async with SimpleConsumer("moved", "Clicks", site.where, start="latest"):
         pass
     async with PullConsumer("export", "Orders", site.where) as exporter:
         assert len(await exporter.poll(max=32, timeout=5)) == 10
@@ -82,7 +82,10 @@ async def test_only_groups_that_still_want_a_topic_hold_it(site: Site) -> None:
         pass
     assert await holders(app) == {"mail": 10, "export": 10, "moved": 10}
     holds = app.requests.groups.watch.holds
-    assert (await holds.queues("Orders"), await holds.queues("Clicks")) == ({0}, set())
+    assert [await holds.queues(app.metadata.topics[t]) for t in ("Orders", "Clicks")] == [
+        {0},
+        set(),
+    ]
 
 
 async def test_a_group_that_has_yielded_holds_nothing_until_it_commits(

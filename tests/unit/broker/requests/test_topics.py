@@ -159,7 +159,12 @@ async def test_several_topics_at_once(bench: Bench) -> None:
     await bench.call(17, CREATE | {"attributes": "+queue.type=SimpleCQ"})
     topics = [
         TopicConfig(topic_name="T", attributes={"-queue.type": "", "+message.type": "FIFO"}),
-        TopicConfig(topic_name="U", read_queue_nums=3, attributes={"message.type": "DELAY"}),
+        TopicConfig(
+            topic_name="U",
+            read_queue_nums=3,
+            write_queue_nums=3,
+            attributes={"message.type": "DELAY"},
+        ),
     ]
     batch = TopicConfig(topic_name="B", attributes={"queue.type": "BatchCQ"})
     bad = [batch, TopicConfig(topic_name="N", perm=9)]
