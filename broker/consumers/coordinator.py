@@ -123,6 +123,7 @@ class Coordinator(BrokerService):
             self.finished,
             self.layouts,
             self.moments,
+            self.watch.holds,
             self.skips,
             self.filters,
             self.lite,
