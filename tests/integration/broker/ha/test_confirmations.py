@@ -156,5 +156,7 @@ async def test_repeated_send_is_not_confirmed_by_the_masters_copy(tmp_path: Path
         record = await broker.app.reader.read_record(0)
         assert record is not None
         broker.app.requests.recent.take_over([record])  # its response counts as lost
-        reply = await broker.ask(send_request("T", b"x", properties="UNIQ_KEY\x01id\x02"))
+        reply = await broker.ask(
+            send_request("T", b"x", properties="UNIQ_KEY\x01id\x02", once=True)
+        )
         assert (reply.code, reply.ext["queueOffset"]) == (12, "0")
