@@ -5,7 +5,7 @@ to the log. From then on the newest list in the log is used. dLegerPeers then ma
 that has lost its store. Before that change, the log's lists only record store ids.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -137,6 +137,16 @@ def is_no_majority(count: int, voters: int) -> bool:
     start a new group, and a minority of lost disks must not cause that (docs/adr/0002, R8).
     """
     return 2 * count <= voters
+
+
+def unsafe_removals(stored: Collection[str], configured: Collection[str]) -> list[str]:
+    """Return the stored members that a configuration lacks, unless it may lack them.
+
+    It may lack one, because any majorities of both lists then share a node. But a node that remains
+    alone would lead at once, even if its configuration is a mistake.
+    """
+    missing = sorted({*stored} - {*configured})
+    return missing if len(missing) > 1 or len(stored) == 2 else []
 
 
 def standing_after_loss(last: tuple[int, int], lists: Iterable[tuple[int, int]]) -> Standing:

@@ -1,6 +1,7 @@
 """All files of one member, opened and closed together."""
 
 import logging
+from collections.abc import Collection
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from ledgermq.dledger.errors import (
 )
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import Standing
-from ledgermq.dledger.member_list import MemberList
+from ledgermq.dledger.member_list import MemberList, unsafe_removals
 from ledgermq.dledger.names import NODE_NAMES, Names
 
 from . import fence
@@ -71,6 +72,7 @@ class MemberStore:
         segment_bytes: int,
         sync_flush: bool = True,
         alone: bool = False,
+        members: Collection[str] | None = None,
         bootstrap: bool = False,
         sets_aside: bool = False,
         election_ms: int = 0,
@@ -88,6 +90,7 @@ class MemberStore:
             sync_flush: entries count after their fsync; otherwise a loss of power may remove some.
             alone: the configuration has no other node that could repair damage. Ignored once
                 the log defines the members.
+            members: the ids in the configuration, to compare them with the stored ones.
             bootstrap: open the store even if no other node can repair its damage.
             sets_aside: with `bootstrap`, even if intact entries are behind the damage.
             election_ms: the minimum election timeout of this process.
@@ -96,7 +99,8 @@ class MemberStore:
 
         Raises:
             CallerError: the store is another node's, in use, has another segment size, was written
-                by a newer program, or its restore is not complete; or `bootstrap` is refused.
+                by a newer program, or its restore is not complete; or `bootstrap` is refused; or
+                `members` could start a second group.
             DamagedError: durable bytes are not what was written, and this node is alone, or Java
                 wrote the store.
             FencedError: its group has replaced the store.
@@ -117,6 +121,8 @@ class MemberStore:
             opened.callback(self._identity.close)
             self._election_ms, self.earlier_election_ms = election_ms, self._identity.election_ms
             self._read_marks()
+            if members is not None and not bootstrap:
+                self._check_members(members)
             if logged := [known for known in self.lists if known.is_logged]:
                 alone = all(len(known.members) == 1 for known in logged)
             lost_id = not self._identity.found or self._identity.damage is not None
@@ -131,6 +137,24 @@ class MemberStore:
             self._save_standing()
             opened.pop_all()
         self.store_id, self.originals = self._identity.store_id, self._identity.originals
+
+    def _check_members(self, configured: Collection[str]) -> None:
+        """Refuse a configuration whose majority could work beside that of the stored members."""
+        last = self.lists[-1] if self.lists else None
+        if last is None or any(known.is_logged for known in self.lists):
+            return
+        # The list of a restored store is that of another group, and does not name this store.
+        own = {self._identity.store_id, *self._identity.originals}
+        is_own = last.term > self.restored_term and not own.isdisjoint(last.binding.stores.values())
+        if is_own and (missing := unsafe_removals(last.members.keys(), configured)):
+            names = self._names
+            raise CallerError(
+                f"the store in {self._folder} belongs to a group of"
+                f" {', '.join(sorted(last.members))}, and {names.peers} lacks {', '.join(missing)}."
+                f" This node could then lead beside the group's leader. Correct {names.peers}, and"
+                " remove only one node at a time. To continue without those nodes for good, start"
+                f" once with {names.recover}"
+            )
 
     def _open_files(
         self, opened: ExitStack, segment_bytes: int, data_folder: Path | None, *, bootstrap: bool
