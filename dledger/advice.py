@@ -17,6 +17,27 @@ def about_copy(node: LogServer) -> str:
     )
 
 
+def about_wait(node: LogServer) -> str:
+    """Return why this node takes part in no election although the others may run."""
+    core, names = node.core, node.core.names
+    if core.leader is not None:
+        return ""
+    if core.is_promised:
+        return (
+            f"no leader: {names.election_timeout} of {core.self_id} was lowered, and a leader may"
+            " still rely on the former value. Wait: the node votes"
+            f" {node.earlier_election_ms / 1000:.0f} s after its start, and a restart begins that"
+            " time again"
+        )
+    if moved := node.members.unreachable_at_former_addresses:
+        return (
+            f"no leader: {core.self_id} uses the addresses in its log, because the members were"
+            f" changed, and {names.peers} has other ones for {', '.join(moved)}. If all nodes have"
+            f" moved, stop them, and start each once with {names.recover_start}"
+        )
+    return ""
+
+
 def about_releases(node: LogServer) -> str:
     """Return which members run a release that this node refuses."""
     old = node.members.too_old

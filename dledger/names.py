@@ -48,6 +48,7 @@ class Names:
     folder: str = "folder"
     data_folder: str = "folder"
     file_bytes: str = "file_bytes"
+    election_timeout: str = "election_timeout"
     secret_file: str = "secret_file"
     needs_certificate: str = "cert_file"
     permissive: str = "not enforced"

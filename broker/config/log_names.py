@@ -15,6 +15,7 @@ BROKER_NAMES: Final = Names(
     folder="storePathRootDir",
     data_folder="storePathDLedgerCommitLog",
     file_bytes="mappedFileSizeCommitLog",
+    election_timeout="electionTimeoutMinMs",
     secret_file="peerSecretFile",
     needs_certificate="peerNeedsCertificate",
     permissive="peerAuthMode=permissive",

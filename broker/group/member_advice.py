@@ -4,7 +4,13 @@ import logging
 
 from ledgermq.dledger import advice
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.bodies.route import COPIED_STORE, NEEDS_BOOTSTRAP, OLD_MEMBERS, TOO_FEW_PEERS
+from ledgermq.remoting.bodies.route import (
+    COPIED_STORE,
+    DELAYED_ELECTION,
+    NEEDS_BOOTSTRAP,
+    OLD_MEMBERS,
+    TOO_FEW_PEERS,
+)
 
 log = logging.getLogger(__name__)
 
@@ -25,6 +31,7 @@ class MemberAdvice:
         found = {
             NEEDS_BOOTSTRAP: advice.about_bootstrap(self._node),
             COPIED_STORE: advice.about_copy(self._node),
+            DELAYED_ELECTION: advice.about_wait(self._node),
             OLD_MEMBERS: advice.about_releases(self._node),
             TOO_FEW_PEERS: advice.about_peers(self._node),
         }
@@ -37,4 +44,4 @@ class MemberAdvice:
     @property
     def explains_no_leader(self) -> bool:
         """Whether a report says why the group has no leader."""
-        return not self.reports.keys().isdisjoint((NEEDS_BOOTSTRAP, COPIED_STORE, OLD_MEMBERS))
+        return bool(self.reports.keys() - {TOO_FEW_PEERS})

@@ -130,6 +130,7 @@ class BrokerStatus:
         self.missing_copies = table.get(route.MISSING_COPIES, "")
         self.needs_bootstrap = table.get(route.NEEDS_BOOTSTRAP, "")
         self.copied_store = table.get(route.COPIED_STORE, "")
+        self.delayed_election = table.get(route.DELAYED_ELECTION, "")
         self.old_members = table.get(route.OLD_MEMBERS, "")
         self.fenced = table.get(route.FENCED, "")
         self.too_few_peers = table.get(route.TOO_FEW_PEERS, "")

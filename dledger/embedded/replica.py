@@ -223,10 +223,11 @@ class Replica:
             members.is_removed and "the group has removed this node. Close it",
             advice.about_bootstrap(server),
             advice.about_copy(server),
+            waits := advice.about_wait(server),
             needed and f"this election needs all members, as in a new group. Start {needed}",
             core.leader is None and "this node knows no leader",
             *(f"there is no connection to {place}" for place in members.unreachable),
-            bool(members.unreachable)
+            bool(members.unreachable and not waits)
             and "if a node runs, the log says why it is not connected, such as another secret",
             core.standing is not Standing.MEMBER
             and "this node has no vote until a leader has brought it up to date",

@@ -97,6 +97,8 @@ class RaftState:
         self.barred_until_ms = NEVER_MS
         # When this member voted for another one; NEVER_MS once there is a leader or that one died.
         self.voted_ms = NEVER_MS
+        # The last term in which this member has left an election to an equal candidate.
+        self.gave_way_term = NONE
         self.returns = Returns()
         self._init_leader()
         self._init_slowness()
@@ -221,12 +223,15 @@ class RaftState:
         """Whether elections are retried quickly, after a start or a hint that the leader died."""
         return self.now_ms < self.hinted_until_ms
 
+    @property
+    def is_promised(self) -> bool:
+        """Whether another member's lease may rely on the timeout of an earlier process."""
+        return self.now_ms < self.promised_until_ms and bool(self.config.peers)
+
     def hears_leader(self) -> bool:
         """Return whether a message of the leader arrived within the minimum election timeout."""
-        is_promised = self.now_ms < self.promised_until_ms
-        return (
-            is_promised or self.now_ms - self.leader_heard_ms < self.config.timing.election_min_ms
-        )
+        silent_ms = self.now_ms - self.leader_heard_ms
+        return self.is_promised or silent_ms < self.config.timing.election_min_ms
 
     def reset_election_deadline(self) -> None:
         """Set the next election to a full random timeout from now."""

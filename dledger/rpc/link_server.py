@@ -131,10 +131,14 @@ class LinkServer:
             self._drop(wire)
 
     def _greet(self, wire: Wire, frame: Frame) -> NodeId | None:
-        """Reply to HELLO or PROOF; return the peer, or None if it is refused or must prove more."""
+        """Reply to HELLO, PROOF or a probe of `stalls`; return the peer once it is welcomed."""
         greeting = self._greetings.pop(wire, None)
         if greeting is not None:
             hello, problem = greeting.hello, None if greeting.accepts(frame) else other_secret
+        elif frame.kind is Kind.PROBE:
+            wire.send_receipt()
+            wire.close()
+            return None
         elif frame.kind is not Kind.HELLO:
             raise FrameError(f"the first frame is {frame.kind.name}, not HELLO")
         else:
@@ -163,7 +167,7 @@ class LinkServer:
         self._current[key] = wire
         if older is not None:
             older.abort()
-        wire.received_bytes = 0
+        wire.counted_bytes, wire.owes_receipt = wire.received_bytes, True
         wire.decoder.allow(codec.MAX_FRAME_BYTES)
         if self.take is not None:
             wire.take = partial(self.take, NodeId(hello.sender))
@@ -205,7 +209,7 @@ class LinkServer:
         """Return how much has arrived on the data connection from `peer` since the last call."""
         if (wire := self._current.get((peer, Channel.DATA))) is None:
             return 0
-        count, wire.received_bytes = wire.received_bytes, 0
+        count, wire.counted_bytes = wire.received_bytes - wire.counted_bytes, wire.received_bytes
         return count
 
     def drop_peer(self, peer: NodeId, channel: Channel) -> None:

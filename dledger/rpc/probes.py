@@ -23,9 +23,9 @@ def encode_probe(sent_ms: int, size_bytes: int) -> bytes:
     return encode(Kind.PROBE, (sent_ms,), bytes(max(size_bytes, _MIN_BYTES)))
 
 
-def encode_reply(sent_ms: int) -> bytes:
-    """Encode the reply to the probe with this time."""
-    return encode(Kind.PROBE_REPLY, (sent_ms,))
+def encode_reply(value: int) -> bytes:
+    """Encode the reply to the probe with this time, or the receipt for this number of bytes."""
+    return encode(Kind.PROBE_REPLY, (value,))
 
 
 def encode_vitals(vitals: Vitals) -> bytes:
@@ -34,7 +34,7 @@ def encode_vitals(vitals: Vitals) -> bytes:
 
 
 def value_of(frame: Frame, wanted: type[T]) -> T:
-    """Return the time or the vitals in a frame.
+    """Return the number or the vitals in a frame.
 
     Raises:
         FrameError: the frame has no such value.

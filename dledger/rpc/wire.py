@@ -10,13 +10,15 @@ from ledgermq.base.net.keepalive import enable_keepalive, reset_when_killed
 from ledgermq.dledger import forks
 from ledgermq.dledger.names import NODE_NAMES, Names
 
-from . import codec
+from . import codec, probes
 from .codec import Frame
 
 # A connection ends when sent bytes have not been acknowledged for this time. TCP alone would retry
 # at increasing intervals after a network failure.
 _UNACKNOWLEDGED_MS = 3000
 _LONG_BYTES = 64 << 10
+# How long after some bytes their receipt is sent; see `stalls`.
+RECEIPT_S = 0.5
 
 
 class Wire(asyncio.Protocol):
@@ -44,7 +46,12 @@ class Wire(asyncio.Protocol):
         self._aborted = False
         self._fd = -1
         self.remote = "?"
+        self.sent_bytes = 0
         self.received_bytes = 0
+        # The part of them that `LinkServer.take_received_bytes` has returned.
+        self.counted_bytes = 0
+        # Whether the next bytes that arrive cause a receipt.
+        self.owes_receipt = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Asyncio: the connection is open."""
@@ -70,6 +77,14 @@ class Wire(asyncio.Protocol):
         except FrameError as e:
             self._problem = e.remark
             self.abort()
+        if self.owes_receipt:
+            self.owes_receipt = False
+            asyncio.get_running_loop().call_later(RECEIPT_S, self.send_receipt)
+
+    def send_receipt(self) -> None:
+        """Tell the other side how many bytes have arrived."""
+        self.owes_receipt = True
+        self.send(probes.encode_reply(self.received_bytes))
 
     def connection_lost(self, _exc: Exception | None) -> None:
         """Asyncio: the connection is closed."""
@@ -89,6 +104,7 @@ class Wire(asyncio.Protocol):
         there is nothing to join.
         """
         if self.transport is not None and not self.transport.is_closing():
+            self.sent_bytes += len(data)
             # With a memoryview, asyncio copies an unwritten rest once, not twice.
             self.transport.write(memoryview(data) if len(data) > _LONG_BYTES else data)
 

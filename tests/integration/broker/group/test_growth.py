@@ -15,10 +15,14 @@ from tests.support import until
 from tests.support.brokers import GROUP, HOST, Brokers, pull_all
 
 
-async def start_with(group: Brokers, name: str, count: int, **more: int) -> BrokerApp:
+async def start_with(
+    group: Brokers, name: str, count: int, *, bootstraps: bool = False, **more: int
+) -> BrokerApp:
     """Start a node whose dLegerPeers has the first `count` nodes."""
     peers = dict(list(group.peers.items())[:count])
-    app = group.apps[name] = BrokerApp(replace(group.config(name), dleger_peers=peers, **more))
+    app = group.apps[name] = BrokerApp(
+        replace(group.config(name), dleger_peers=peers, **more), bootstrap=bootstraps
+    )
     await app.start()
     return app
 

@@ -54,6 +54,6 @@ async def test_a_group_of_five_shrinks_one_node_at_a_time(tmp_path):
         await stop_all(group)
         assert "lacks n1." in await refusal(group, 1)
         for flag in True, False:
-            await start_with(group, "n0", 1, bootstrap=flag)
+            await start_with(group, "n0", 1, bootstraps=flag)
             assert len(await pull_all(group, "T")) == 3
             await stop_all(group)
