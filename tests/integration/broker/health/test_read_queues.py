@@ -1,6 +1,7 @@
 """A topic's read queues cover its write queues, and the backlog that consumer groups hold."""
 
 import json
+from operator import attrgetter
 
 import pytest
 
@@ -75,5 +76,5 @@ async def test_a_send_during_the_change_stays_readable(site, monkeypatch):
     await site.admin.create_topic("Wide", queues=2)
     assert await counts(site) == (4, 2)
     route = site.brokers.name_servers[0].server.table.route
-    await until(lambda: route("Wide").queue_datas[0].write_queue_nums == 2)
-    assert route("Wide").queue_datas[0].read_queue_nums == 4
+    numbers = attrgetter("read_queue_nums", "write_queue_nums")
+    await until(lambda: numbers(route("Wide").queue_datas[0]) == (4, 2))
