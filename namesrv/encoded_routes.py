@@ -12,7 +12,7 @@ from functools import partial
 
 from ledgermq.base import budget
 from ledgermq.base.single_flight import SingleFlight
-from ledgermq.remoting.bodies.route import ALIAS_SIGN, TopicRouteData
+from ledgermq.remoting.bodies.route import TopicRouteData, group_of
 from ledgermq.remoting.names import LEADER_ID, PERM_WRITE
 
 from .group_addresses import use_group_addresses
@@ -118,8 +118,9 @@ class EncodedRoutes:
             extras &= Extras.GROUP_ADDRESSES
         # RocketMQ's proxy looks for the address of a broker in the route of the topic that has the
         # broker's name, and takes an alias or a node name for a broker.
-        group = topic.partition(ALIAS_SIGN)[0] if extras & ~Extras.GROUP_ADDRESSES else topic
-        route = self._table.route(group)
+        group, route = topic, self._table.route(topic)
+        if route is None and extras & ~Extras.GROUP_ADDRESSES:
+            route = self._table.route(group := group_of(topic, ()))
         if route is None:
             return None
         route.order_topic_conf = order_topic_conf

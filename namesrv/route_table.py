@@ -19,7 +19,6 @@ from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies.layout import parse_layout
 from ledgermq.remoting.bodies.registration import REGISTERED_LAYOUT, DataVersion
 from ledgermq.remoting.bodies.route import (
-    ALIAS_SIGN,
     BrokerData,
     ClusterInfo,
     QueueData,
@@ -115,6 +114,8 @@ class RouteTable:
             is_part = reg.part_may_differ is not None
             changed = bool(reg.part_may_differ) if is_part else not unchanged
             refused = self._store_topics(reg, changed=changed)
+            if reg.deleted_topics:
+                self._drop_topics(reg.broker_name, reg.deleted_topics.__contains__)
             if drop_missing_topics and not is_part:
                 self._drop_topics(reg.broker_name, lambda topic: topic not in reg.topics)
         master = self._leader(reg.broker_name) if reg.broker_id != LEADER_ID else None
@@ -242,14 +243,6 @@ class RouteTable:
         if len(addresses) != 1 or "" in addresses:
             return None
         return addresses.pop(), {member.node: member.addr for member in members}
-
-    def extra_names(self, broker_name: str, *, aliases: bool) -> list[str]:
-        """Return the node names of a group, also of nodes that are down, or else its aliases."""
-        if found := self.group_addresses(broker_name):
-            ends = sorted({*found[1], *self._members_of(broker_name)[0].nodes})
-        else:
-            ends = [str(n) for n in range(1, len(self.send_addresses(broker_name))) if aliases]
-        return [f"{broker_name}{ALIAS_SIGN}{end}" for end in ends]
 
     def cluster_info(self) -> ClusterInfo:
         """Return every group, by name and by cluster."""

@@ -21,12 +21,13 @@ class DueTopics:
     """A name server that takes parts gets a changed topic by itself, and all topics part by part.
 
     Attributes:
+        changed: the topics of `add` that are not registered yet.
         parts_on: the connection on which the name server has offered to take parts, else None.
     """
 
     def __init__(self) -> None:
         self.parts_on: object = None
-        self._changed: dict[str, None] = {}
+        self.changed: dict[str, None] = {}
         self._needs_all = True
         # The rest of the present pass through all topics, its version, and whether that is new.
         self._rest: Iterator[str] | None = None
@@ -36,16 +37,16 @@ class DueTopics:
     @property
     def is_in_pass(self) -> bool:
         """Whether further parts must follow the last one."""
-        return self.parts_on is not None and bool(self._needs_all or self._changed or self._rest)
+        return self.parts_on is not None and bool(self._needs_all or self.changed or self._rest)
 
     @property
     def has_many_changes(self) -> bool:
         """Whether the next registration may lack a topic of `add`."""
-        return self.parts_on is not None and len(self._changed) > PART_TOPICS
+        return self.parts_on is not None and len(self.changed) > PART_TOPICS
 
     def add(self, topic: str) -> None:
         """Note that a topic is new or has changed."""
-        self._changed[topic] = None
+        self.changed[topic] = None
 
     def add_all(self) -> None:
         """Start a pass through all topics, after the present one."""
@@ -58,7 +59,7 @@ class DueTopics:
 
     def take_all(self, version: DataVersion | None) -> None:
         """Note that the whole table of this version is registered now."""
-        self._changed.clear()
+        self.changed.clear()
         self._needs_all, self._rest, self._version = False, None, version
 
     def take_part(self, topics: Collection[str], version: DataVersion) -> Part:
@@ -66,9 +67,9 @@ class DueTopics:
 
         Each part advances the present pass, so that neither changes nor `add_all` starve its end.
         """
-        changed = list(islice(self._changed, PART_TOPICS))
+        changed = list(islice(self.changed, PART_TOPICS))
         for name in changed:
-            del self._changed[name]
+            del self.changed[name]
         if self._needs_all and self._rest is None:
             self._may_differ = version != self._version
             self._needs_all, self._rest, self._version = False, iter(list(topics)), version

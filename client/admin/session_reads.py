@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.bodies.route import TopicRouteData, group_of
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pull import SUBSCRIPTION_BIT, PullMessageRequest, PullMessageResponse
@@ -57,8 +57,7 @@ def readable_queues(
         AdminError: there is none.
     """
     addresses = {b.broker_name: readable_address(b) for b in route.broker_datas}
-    if broker_name and broker_name not in addresses:
-        broker_name = broker_name.partition("@")[0]
+    broker_name = broker_name and group_of(broker_name, addresses)
     found = [
         Queue(topic, data.broker_name, number, addr)
         for data in sorted(route.queue_datas, key=lambda q: q.broker_name)

@@ -221,6 +221,7 @@ class Replica:
         needed = members.waiting_for
         found = [
             members.is_removed and "the group has removed this node. Close it",
+            members.has_offline_change and "the group has not stored the change of peers yet",
             advice.about_bootstrap(server),
             advice.about_copy(server),
             waits := advice.about_wait(server),

@@ -7,12 +7,20 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import CallerError, ConnectionLostError, RequestTimeoutError
 from ledgermq.base.logger import get_logger
 
+from .codes import RequestCode
 from .command import RemotingCommand
 
 log = get_logger(__name__)
 
 # Minimum time until the next search for late requests; a held request causes none while it waits.
 _SWEEP_MS = 100
+# Responses with messages can be large. One is not late while bytes of a frame arrive at least this
+# often, up to a limit.
+_LARGE = frozenset(
+    {RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE, RequestCode.POP_MESSAGE}
+)
+_ARRIVING_MS = 3000
+_MAX_EXTENSION_MS = 120_000
 
 Outcome = RemotingCommand | Exception
 OnReply = Callable[[Outcome], None]
@@ -21,14 +29,16 @@ _Pending = tuple[OnReply, int, int, int, bool]
 
 
 class PendingCalls:
-    """Calls each callback exactly once, with the reply or an error, at its deadline at the latest.
+    """Calls each callback exactly once, with the reply or an error; see `_is_late`.
 
     Attributes:
         remote: "ip:port" of the other side, for errors.
+        arriving_ms: when a part of a frame has last arrived.
     """
 
     def __init__(self) -> None:
         self.remote = "?"
+        self.arriving_ms = -_ARRIVING_MS
         self._pending: dict[int, _Pending] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_ms = 0
@@ -105,12 +115,16 @@ class PendingCalls:
     def _sweep(self) -> None:
         self._sweeper = None
         now_ms = mono_ms()
-        late = [opaque for opaque, entry in self._pending.items() if entry[1] <= now_ms]
+        late = [opaque for opaque, entry in self._pending.items() if self._is_late(entry, now_ms)]
         for opaque in late:
             on_reply, _, code, timeout_ms, _ = self._pending.pop(opaque)
             on_reply(RequestTimeoutError(self.remote, code, timeout_ms))
         if self._pending:
             self._sweep_at(min(entry[1] for entry in self._pending.values()))
+
+    def _is_late(self, entry: _Pending, now_ms: int) -> bool:
+        is_extended = entry[2] in _LARGE and now_ms - self.arriving_ms < _ARRIVING_MS
+        return entry[1] + _MAX_EXTENSION_MS * is_extended <= now_ms
 
     def _sweep_at(self, deadline_ms: int) -> None:
         if self._sweeper is not None:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from ledgermq.remoting.bodies.route import ALIAS_SIGN, BrokerData, TopicRouteData
+from ledgermq.remoting.bodies.route import BrokerData, TopicRouteData, group_of
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.message.store_host import with_store_host
 from ledgermq.remoting.names import LEADER_ID
@@ -17,20 +17,15 @@ _ID_FIELD: Final = b'"msgId":"'
 _OFFSET_DIGITS: Final = 16
 
 
-def group_of(broker: BrokerData) -> str:
-    """Return the broker group of a route's entry, which may be a write alias or a node name."""
-    return broker.broker_name.partition(ALIAS_SIGN)[0]
-
-
 def merge_names(route: TopicRouteData, groups: Collection[str]) -> None:
     """Give each of these groups one name, because Java sends a query or a reset to every name.
 
     A group takes the places of its write aliases among the queues, so each key keeps its queue.
     """
     merged = {
-        broker.broker_name: group_of(broker)
-        for broker in route.broker_datas
-        if ALIAS_SIGN in broker.broker_name and group_of(broker) in groups
+        name: group_of(name, groups)
+        for name in (broker.broker_name for broker in route.broker_datas)
+        if name not in groups and group_of(name, groups) in groups
     }
     route.broker_datas = [b for b in route.broker_datas if b.broker_name not in merged]
     if order := route.order_topic_conf:  # producers then ignore `queue_datas`
@@ -54,7 +49,7 @@ def readdress_brokers(
     """
     has_leader = any(broker.leader for broker in brokers)
     for broker in brokers:
-        if address := addresses.get(group := group_of(broker)):
+        if address := addresses.get(group := group_of(broker.broker_name, addresses)):
             is_avoided = has_leader and group in down
             number = min(broker.broker_addrs, default=LEADER_ID) if is_avoided else LEADER_ID
             broker.broker_addrs = {number: address}

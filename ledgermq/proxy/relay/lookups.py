@@ -10,7 +10,13 @@ from typing import Final
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.addresses import join_address, split_address
 from ledgermq.base.tasks import wait_up_to
-from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, TopicList, TopicRouteData
+from ledgermq.remoting.bodies.route import (
+    BrokerData,
+    ClusterInfo,
+    TopicList,
+    TopicRouteData,
+    group_of,
+)
 from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -24,7 +30,7 @@ from ledgermq.remoting.headers.relay import (
 from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
-from .addresses import group_of, merge_names, readdress_brokers
+from .addresses import merge_names, readdress_brokers
 from .context import Context, ip_of
 from .group import Group
 from .links import LinkPool
@@ -186,8 +192,8 @@ class Lookups:
     ) -> dict[str, str]:
         """Replace the brokers' addresses, except for a tool; return the relay's by broker group."""
         directory = self._relay.directory
-        new = set(map(group_of, brokers)) - directory.groups.keys()
-        if new and new.difference(directory.group_names.values()):
+        known = {*directory.groups, *directory.group_names.values()}
+        if any(group_of(broker.broker_name, known) not in known for broker in brokers):
             await directory.refresh()
         dialled = split_address(command.ext.get(DIALLED_FIELD, ""))
         addresses = self._relay.addresses(self._client, dialled)

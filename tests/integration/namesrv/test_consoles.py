@@ -12,7 +12,6 @@ from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.headers.broker import RegisterBrokerRequest
 from ledgermq.remoting.headers.namesrv import RouteRequest
-from ledgermq.remoting.headers.relay import RelayHelloRequest
 from tests.support.access import write_rules
 from tests.support.cluster import reserve_port
 from tests.unit.namesrv.conftest import Asker
@@ -63,41 +62,9 @@ async def brokers(port, **fields):
 
 
 @both_ways
-async def test_the_table_has_every_name_of_a_route(app, asker, address):
-    await register(asker, address, nodes=2)
-    cached = await brokers(app.port)
+async def test_a_monitor_gets_each_group_once(app, asker, address):
     await register(asker, address)
-    for_producers = await route(app.port)
-
-    names = {broker.broker_name for broker in for_producers.broker_datas}
-    assert len(names) > 1
-    assert cached.broker_addr_table.keys() == names, "also those of a node that was down"
-    assert cached.cluster_addr_table == {"C": ["G"]}
-    follower = {cached.broker_addr_table[name].leader for name in names - {"G"}}
-    assert follower == {"10.0.0.2:010911"}, "a look-up by address must find only the group"
-
-
-@both_ways
-@pytest.mark.parametrize(
-    "fields",
-    [{"opaque": 0}, {"opaque": 1}, {"language": "PYTHON"}, {"language": "GO"}],
-    ids=["mqadmin", "mqadmin after its timer", "ours", "go"],
-)
-async def test_others_get_only_real_brokers(app, asker, address, fields):
-    await register(asker, address)
-    assert list((await brokers(app.port, **fields)).broker_addr_table) == ["G"]
-
-
-async def test_a_relay_gets_only_real_brokers(asker):
-    await register(asker, None)
-    await asker.ask(Code.RELAY_HELLO, RelayHelloRequest(client="10.1.1.1", merges_names=True))
-    reply = await asker.ask(Code.GET_BROKER_CLUSTER_INFO, language="JAVA")
-    assert list(ClusterInfo.decode(reply.body).broker_addr_table) == ["G"]
-
-
-async def test_no_aliases_are_listed_if_routes_have_none(app, asker):
-    await register(asker, None)
-    app.server.config.change({"write_alias_enable": False}, "test")
+    assert len((await route(app.port)).broker_datas) > 1
     assert list((await brokers(app.port)).broker_addr_table) == ["G"]
 
 

@@ -36,18 +36,16 @@ def test_pages_and_producers_survive_a_killed_leader(
     cluster, traffic = start()
     available(partial(DefaultJavaClient, version), "", tmp_path)
     ordinary, group = cluster.settings.name_server, f"{java}-push"
-    show = partial(pages, version, tmp_path, traffic.topic, ordinary, cluster.tools_address())
+    show = partial(pages, version, tmp_path, traffic.topic, cluster.tools_address())
     traffic.start(group, f"{java}-send")
     traffic.settle()
     show()
     cluster.kill_leader()
     traffic.wait_steady()
 
-    at_ordinary, at_tools = show()
+    [at_tools] = show()
 
     assert at_tools == {"RaftNode00": str(QUEUES), group: "CONSUMED"}
-    assert at_ordinary.pop(group) == "CONSUMED"
-    assert list(at_ordinary.values()) == [str(QUEUES)] * 3
     assert traffic.writers[f"{java}-send"].errors == []
     [settings] = mqadmin(version, ordinary, tmp_path, f"getConsumerConfig -g {group}")
     assert settings.count("RaftNode00") == 1

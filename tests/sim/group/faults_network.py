@@ -106,6 +106,16 @@ def reset(t: Trouble) -> bool:
     return True
 
 
+def stall(t: Trouble) -> bool:
+    """Let some connections between two members stay open and pass nothing, for good."""
+    a, b = t.pair()
+    found = [c for c in t.group.world.net.connections() if {c.link.source, c.link.target} == {a, b}]
+    for one in t.rng.sample(found, t.rng.randint(0, len(found))):
+        one.is_stalled = one.peer.is_stalled = True
+    t.tell(a, f"connections with {b} stall")
+    return bool(found)
+
+
 def late_answers(t: Trouble) -> bool:
     """Delay the answers of a follower and break its push connection meanwhile."""
     leader = t.group.leader()

@@ -263,6 +263,10 @@ class Group:
         self.tell(member.name, f"stops by itself: {reason}")
         self.operations["stops by themselves"] += 1
         is_excused = member.disk_faults or member.hurt or member.hidden_damage
+        # The operator may have given the flag to another node too, while this one was cut off.
+        is_excused = is_excused or (
+            self.operations["bootstraps"] > 1 and "longer log" in str(reason)
+        )
         if not (member.is_former if isinstance(reason, FencedError) else is_excused):
             error = ViolationError("unexpected_stop", f"{member.name} stops: {reason}")
             error.__cause__ = reason

@@ -81,6 +81,8 @@ class Nemesis:
             table = [row for row in table if row[2] is not disk.move_stores]
         elif _has_late_answers(group.seed):
             table.append((20, "late answers", network.late_answers))  # few cause a late ack
+        if group.seed >= 0x100 and group.seed % 3 == 0:  # other tests rely on the lowest seeds
+            table.append((6, "stall", network.stall))
         if group.settings.limits:
             table.append((20, "crash in an append", tear_append))
         if group.settings.clients:

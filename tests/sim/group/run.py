@@ -38,6 +38,8 @@ SLOW_SYNC_US = 10 * S
 DAY_MS = 86_400_000
 # A leader must be ready within so many election timeouts; the longest one of the group counts.
 LEADER_TIMEOUTS = 3
+# The time in which the nodes replace stalled connections: first those for votes, then for entries.
+STALL_US = 9 * S
 CONVERGE_US = 12 * S
 WORK_US = 3 * S
 # The longest delay, and the work of a new leader.
@@ -297,7 +299,7 @@ class Run:
             timeout_ms = max(1000, *(m.config.election_timeout_min_ms for m in self.group.all))
             world.run_until(
                 lambda before=running: leader() is not None or self._running() != before,
-                LEADER_TIMEOUTS * timeout_ms * MS,
+                LEADER_TIMEOUTS * timeout_ms * MS + STALL_US * bool(self.group.faults["stall"]),
             )
             if leader() is not None:
                 return

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ledgermq.dledger.advice import about_wait
 from tests.sim.world import MS, S
 
 from .calm import Calm
@@ -42,6 +43,23 @@ def test_followers_with_a_lower_timeout_end_no_lease(is_cut_off_first: bool) -> 
         assert leader.replica.log.has_lease()
         net.isolate(leader.name)
         assert has_successor(calm, leader, 7 * S)
+
+
+def test_a_group_says_why_it_waits() -> None:
+    with calm_group() as calm:
+        change_all(calm, 5000)
+        for member in calm.group.all:
+            restart(member, 1000)
+        calm.wait(2 * S)
+        assert all("votes 5 s after its start" in about_wait(m.replica.log) for m in calm.group.all)
+        assert calm.group.world.run_until(calm.group.leader, 5 * S)
+        assert not about_wait(calm.group.leader().replica.log)
+
+
+def test_a_group_of_one_does_not_wait() -> None:
+    with calm_group(nodes=1) as calm:
+        restart(change_all(calm, 5000), 1000)
+        assert calm.group.world.run_until(calm.group.leader, 2 * S)
 
 
 def test_a_lower_timeout_counts_at_later_restarts() -> None:

@@ -28,6 +28,7 @@ class SimTransport(asyncio.Transport):
     Attributes:
         link: the link on which it sends.
         dialled: whether this end dialled.
+        is_stalled: a proxy acknowledges what this end sends, and passes nothing on.
     """
 
     peer: "SimTransport"
@@ -41,7 +42,7 @@ class SimTransport(asyncio.Transport):
     ) -> None:
         super().__init__({"peername": remote, "sockname": local})
         self.link = link
-        self.dialled = False
+        self.dialled = self.is_stalled = False
         self.process = process
         self._world = process.world
         self._net = process.world.net
@@ -158,6 +159,8 @@ class SimTransport(asyncio.Transport):
     def _launch(self, data: bytes) -> None:
         """Send a chunk; if it would overtake the previous one, append it to that."""
         link, world = self.link, self._world
+        if self.is_stalled:
+            return
         if self._held and not self._flight:
             self._held.append(data)
             return

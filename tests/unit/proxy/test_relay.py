@@ -72,6 +72,12 @@ def test_every_id_of_a_batch_names_the_relay():
     assert frame.decode(changed).ext == ids("::1", 8080)
 
 
+def test_a_group_may_have_an_at_sign():
+    brokers = [BrokerData(broker_name=n, broker_addrs={0: "x"}) for n in ("e@a", "e@a@1", "e@1")]
+    readdress_brokers(brokers, {"e": "r:1", "e@a": "r:11"}, ())
+    assert [broker.leader for broker in brokers] == ["r:11", "r:11", "r:1"]
+
+
 @pytest.mark.parametrize(("down", "number"), [((), 0), (["b"], 2)])
 def test_route_avoids_a_group_only_after_the_time_of_an_election(down, number):
     brokers = [BrokerData(broker_name=n, broker_addrs={i: "x"}) for n, i in (("a", 0), ("b", 2))]

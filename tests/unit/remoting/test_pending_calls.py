@@ -3,8 +3,15 @@
 import asyncio
 from unittest.mock import Mock
 
+import pytest
+
 from ledgermq.base.errors import RequestTimeoutError
+from ledgermq.remoting import frame, pending_calls
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import response
+from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.pending_calls import PendingCalls
+from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support import until
 
 
@@ -19,3 +26,17 @@ async def test_a_held_request_causes_no_sweep_and_delays_no_other_timeout():
     await asyncio.sleep(0.25)
     assert (sweep.call_count, type(short[0]), held) == (1, RequestTimeoutError, [])
     calls.fail("closed")
+
+
+@pytest.mark.parametrize("trickles", [False, True])
+async def test_an_arriving_response_extends_only_pulls_and_pops(monkeypatch, trickles):
+    monkeypatch.setattr(pending_calls, "_MAX_EXTENSION_MS", 400 if trickles else 60_000)
+    monkeypatch.setattr(pending_calls, "_ARRIVING_MS", 60_000 if trickles else 400)
+    connection, pop, send = Connection(ProcessorRegistry()), [], []
+    connection._calls.add(1, RequestCode.POP_MESSAGE, 1, pop.append, reads_fields=False)
+    connection._calls.add(2, RequestCode.SEND_MESSAGE, 1, send.append, reads_fields=False)
+    connection.data_received(frame.encode(response(0, body=bytes(20_000)))[:10_000])
+    await until(lambda: send)
+    assert not pop
+    await until(lambda: pop)
+    assert isinstance(pop[0], RequestTimeoutError)
