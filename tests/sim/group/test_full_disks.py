@@ -121,6 +121,7 @@ def test_a_group_that_unread_messages_have_filled_recovers(seed: int, size: int,
             commit(step)
             world.run(210 * MS)
         assert group.truth.metadata.log_begin == 0
+        assert not group.leader().replica.gauge.is_exhausted
         assert f"consumer group {to.group} holds" in group.leader().replica.gauge.any_refusal
         if way == "read":
             consumer.is_draining = True
