@@ -108,6 +108,7 @@ async def test_copies_reach_only_their_consumer_group_oldest_first(where, admin)
     assert kept == {("T", "paid", "Ann", 7, 0)}
     assert sum((await admin.offsets("T")).values()) == 2
     assert len(await admin.dead_letters("cg")) == 2
+    assert await admin.replay_dead_letters("cg") == 0
 
 
 @pytest.mark.parametrize("creates_topics", [False, True])

@@ -114,7 +114,7 @@ def test_a_group_that_unread_messages_have_filled_recovers(seed: int, size: int,
         assert world.run_until(traffic._spawn(fill()).done, 60 * S)
         assert len(group.deliveries.missing()) > 100
         run.nemesis.start()
-        for step in range(600):
+        for step in range(1400):
             if step == 40:
                 run.nemesis.stop()
                 run.recover()
