@@ -164,7 +164,8 @@ class LiteGroups(LeaderTask):
                 if mono_ms() > restored_ms:
                     self.subscribers.awaited.clear()
                     await self.trim_claims()
-                await self.sweep()
+                if not self._node.gauge.is_rationed:
+                    await self.sweep()
             took_ms = mono_ms() - start_ms
 
     async def trim_claims(self) -> None:

@@ -33,7 +33,7 @@ class SpareFile:
         gauge.listeners.append(self._measured)
 
     def _measured(self) -> None:
-        if self._gauge.is_exhausted or (self._is_due and not self._has_failed):
+        if self.is_needed or (self._is_due and not self._has_failed):
             self._gauge.hurry()
 
     @property
@@ -41,6 +41,11 @@ class SpareFile:
         gauge = self._gauge
         has_room = gauge.use.free - gauge.last_bytes > gauge.limits.copies
         return not gauge.spare_bytes and gauge.log_bytes > self._file_bytes and has_room
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the disk has less room than the file would free."""
+        return self._gauge.is_full and self._gauge.use.free < self._gauge.last_bytes
 
     def release(self) -> None:
         """Delete the file; call it only if the rules allow the removal of a log file."""

@@ -167,11 +167,11 @@ class Retention(RetentionBase):
             action = await self._decide(m, base, is_regular=is_regular)
             if action is None:
                 return False
+            if self._spare.is_needed and (action.files or action.refusals.holds):
+                self._spare.release()
             if not action.files:
                 self._requested_checks = max(self._requested_checks - is_regular, 0)
                 return not needed and excess.own > 0
-            if gauge.is_exhausted:
-                self._spare.release()
             following = files[0].end_pos
             if following > self._dispatched():
                 self._save_soon()
