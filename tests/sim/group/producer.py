@@ -230,8 +230,11 @@ class Producer:
                 await self._ask(*half, outcome, from_transaction_check=True)
 
     async def _end(self, offset: int, pos: int, outcome: int, **flags: bool) -> None:
-        if (await self._ask(offset, pos, outcome, **flags)).code == ResponseCode.SUCCESS:
-            self._group.confirmations.ended(pos, commits=outcome == SysFlag.TRANSACTION_COMMIT)
+        commits = outcome == SysFlag.TRANSACTION_COMMIT
+        reply = await self._ask(offset, pos, outcome, **flags)
+        # A check's rollback is asked again while its sender is connected.
+        if reply.code == ResponseCode.SUCCESS and (commits or not flags):
+            self._group.confirmations.ended(pos, commits=commits)
 
     async def _ask(
         self, offset: int, pos: int, outcome: int, node: str = "", **flags: bool
