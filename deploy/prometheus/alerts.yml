@@ -46,7 +46,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: "A fuller disk loses its oldest messages, also unread ones. Enlarge it, or lower fileReservedTime."
+          description: "A fuller disk loses its oldest messages, or refuses sends if they are unread. Enlarge it, or lower fileReservedTime."
 
       - alert: LedgermqDiskFull
         expr: ledgermq_disk_state{state="full"}

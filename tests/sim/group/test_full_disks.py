@@ -76,7 +76,9 @@ def test_every_kept_message_is_delivered(kind: str, size: int, seed: int) -> Non
         ),
     ],
 )
-def test_a_group_that_unread_messages_have_filled_recovers(seed: int, size: int, way: str) -> None:
+def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one story
+    seed: int, size: int, way: str
+) -> None:
     """Meanwhile another consumer group commits all the time, and nodes fail."""
     with closing(Group(seed, SETTINGS)) as group:
         assert has_holds(seed)
