@@ -63,6 +63,7 @@ class SpareFile:
         try:
             await finish_in_thread(thread, self._write, size)
             self._gauge.spare_bytes, self._has_failed = size, False
+            self._gauge.measure()
         except OSError as e:
             if not self._has_failed:
                 log.warning(

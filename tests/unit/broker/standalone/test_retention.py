@@ -137,7 +137,8 @@ async def removed_within(log: Log, seconds: int, written: float = 0.0) -> int:
 def needing_three_files(folder: Path) -> Log:
     """Return a log of young files, each a hundredth of its disk; a removal frees nothing."""
     log = Log(folder, [1.0] * 20, mapped_file_size_commit_log=SIZE)
-    log.hour, log.used_ratio, log.disk_bytes = 5, 0.875, 100 * SIZE
+    # The spare file takes a further hundredth, and causes no removal.
+    log.hour, log.used_ratio, log.disk_bytes = 5, 0.881, 100 * SIZE
     return log
 
 
