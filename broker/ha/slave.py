@@ -211,6 +211,7 @@ class Follower:
             if not data:
                 raise ReplicationError("it has closed the connection")
             heard_s, self.heard_ms = loop.time(), wall_ms()
+            self._check_room()
             end = 0
             for pos, part in parts.feed(data):
                 for records in incoming.feed(pos, part):
@@ -223,6 +224,14 @@ class Follower:
             await asyncio.sleep(0)
             if self._slave.end_pos < end:
                 raise ReplicationError("the disk of this slave is full, or this slave stops")
+
+    def _check_room(self) -> None:
+        """Leave a held disk the room that the removal of its files needs."""
+        gauge = self._slave.gauge
+        if gauge.end_pos >= gauge.due_pos:
+            gauge.measure()
+        if gauge.refusals.holds and gauge.spares_room:
+            raise ReplicationError(gauge.refusals.text("", gauge.end_pos))
 
     async def close(self) -> None:
         """Stop copying."""

@@ -9,7 +9,7 @@ from ledgermq.dledger.host import Host
 from ledgermq.dledger.raft.disks import DiskReport
 from ledgermq.remoting.bodies.route import DiskState
 
-from .disk_gauge import DiskGauge
+from .disk_gauge import SURVEY_SHARE, DiskGauge
 from .engine import FindUnread
 from .forced_removal import ForcedRemoval
 from .holds import Unread
@@ -17,9 +17,6 @@ from .retention_rules import REQUESTED_CHECKS, Action, AgeClock, LogFile, Measur
 from .spare_file import SpareFile
 
 log = logging.getLogger(__name__)
-
-# Far from the limits, the holds are found again when the log has grown by this share of the disk.
-_SURVEY_SHARE = 1 / 64
 
 
 class RetentionBase:
@@ -51,7 +48,15 @@ class RetentionBase:
         self._spare = SpareFile(config, host, gauge)
         self._requested_checks = 0
         self._action = Action()
-        self._surveyed_pos = 0
+        # The end of the log at the last survey of the holds, and at the last request for one.
+        self._surveyed_pos = self._grown_pos = 0
+        gauge.listeners.append(self._follow_growth)
+
+    def _follow_growth(self) -> None:
+        """Small messages can reach the limit of their notes long before the disk is full."""
+        if self.gauge.end_pos - self._grown_pos > SURVEY_SHARE * self.gauge.use.size:
+            self._grown_pos = self.gauge.end_pos
+            self.gauge.hurry()
 
     def remove_expired(self) -> None:
         """Let the next checks remove expired files at any hour."""
@@ -97,7 +102,7 @@ class RetentionBase:
         A survey visits all consumer groups, so it runs only if it can change the action.
         """
         action, last = decide(self._config, m), self._action
-        has_grown = m.end_pos - self._surveyed_pos > _SURVEY_SHARE * m.use.size
+        has_grown = self._grown_pos > self._surveyed_pos
         is_watched = is_regular and bool(m.is_near or last.warnings)
         if not (action.files or m.needed_bytes or last.refusals.holds or has_grown or is_watched):
             self._action = last._replace(waits_for_archive=action.waits_for_archive)

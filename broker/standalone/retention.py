@@ -167,7 +167,8 @@ class Retention(RetentionBase):
             action = await self._decide(m, base, is_regular=is_regular)
             if action is None:
                 return False
-            if self._spare.is_needed and (action.files or action.refusals.holds):
+            awaits_pops = action.refusals.holds and not self._config.is_slave
+            if self._spare.is_needed and (action.files or awaits_pops):
                 self._spare.release()
             if not action.files:
                 self._requested_checks = max(self._requested_checks - is_regular, 0)

@@ -160,6 +160,21 @@ async def test_delayed_messages_fill_the_disk_and_drain(tmp_path, nodes, forcibl
 
 
 @both
+@pytest.mark.parametrize("size", [20, 8000])
+async def test_unread_messages_fill_the_disk_and_drain(tmp_path, nodes, size):
+    """The notes of single pops are larger than the small messages."""
+    with brokers(tmp_path, nodes) as cluster:
+        await create(cluster, "Tasks", "Probe")
+        async with SimpleConsumer("tasks", "Tasks", cluster.name_server, start="earliest"):
+            pass
+        sent = await fill(cluster, "Tasks", size)
+        assert len(sent) * max(size + 300, 750) > 15 * FILE_BYTES
+        await takes_sends(cluster)
+        await drain(cluster, "Tasks", sent)
+        await takes_sends(cluster, "Tasks")
+
+
+@both
 async def test_workers_drain_behind_the_backlog_of_absent_ones(tmp_path, nodes):
     with brokers(tmp_path, nodes) as cluster:
         await create(cluster, "Reports", "Tasks", kept=True)
