@@ -16,6 +16,7 @@ from typing import Self
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.addresses import without_brackets
+from ledgermq.base.net.tls.settings import FILE_VARIABLE
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
 from ledgermq.local.machine.ports import check_ports, has_listener, is_free
@@ -158,7 +159,7 @@ class Cluster(ClusterView):
             if not os.access(folder / name, os.W_OK):
                 raise TrialError(
                     f"Cannot write in {folder / name}; it may belong to another user.\n"
-                    "Choose another folder: STORE_ROOT=$HOME/rmqstore"
+                    "Choose another folder with STORE_ROOT."
                 )
         with (self.settings.run / "lock").open("w") as lock:
             try:
@@ -262,7 +263,8 @@ class Cluster(ClusterView):
             raise TrialError(f"Cannot start {node.name} with {command[0]}: {e.strerror}") from e
 
     def _environment(self, node: Node) -> dict[str, str]:
-        return environment_of_processes() | {"ROCKETMQ_LOG_HOME": str(node.logs)}
+        tls = {FILE_VARIABLE: self.settings.tls_file} if self.settings.tls_file else {}
+        return environment_of_processes() | tls | {"ROCKETMQ_LOG_HOME": str(node.logs)}
 
     def _undo(self, nodes: Sequence[Node]) -> None:
         started = {node.name: self._started_pid(node) for node in nodes}
