@@ -16,6 +16,7 @@ import pytest
 
 from ledgermq.broker.log.disk_limits import DiskUse
 from ledgermq.dledger.disk import OsDisk, gather_cached
+from ledgermq.dledger.server import LogServer
 
 # Calls that change what is on the disk.
 CHANGES = ("pwrite", "truncate", "fdatasync", "rename", "remove", "sync_folder")
@@ -54,7 +55,7 @@ def disk_at(used_ratio: float, size: int = 1_000_000_000) -> list[DiskUse]:
     return [DiskUse(used, size - used)]
 
 
-def disk_percents(log_server) -> tuple[int, ...]:
+def disk_percents(log_server: LogServer) -> tuple[int, ...]:
     """How full the fullest disk of a group is, and the fullest one that a majority needs."""
     return tuple(report.percent for report in log_server.core.disk_reports)
 

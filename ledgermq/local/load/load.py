@@ -34,7 +34,8 @@ class Shape:
     """What a load does.
 
     Attributes:
-        topic: its own topic. Its producer group and consumer group have this name in lower case.
+        topic: its own topic. Its groups have this name in lower case. That of its consumer starts
+            with "ledgermq-", by which brokers know that it holds no log files.
         queues: those of a new topic, on each broker group.
         senders: each sends one message after the other, with `pause_s` between them.
         consumes: a consumer receives the messages; otherwise `Load.check` reads them.
@@ -207,7 +208,8 @@ class Load:
                 self._tally.receive(number)
 
         topic = self._shape.topic
-        async with Consumer(topic.lower(), topic, self._name_servers, start="earliest") as consumer:
+        group = "ledgermq-" + topic.lower().removeprefix("ledgermq-")
+        async with Consumer(group, topic, self._name_servers, start="earliest") as consumer:
             receiving = asyncio.create_task(consumer.run(receive))
             try:
                 while not (await asyncio.wait([receiving], timeout=_LATE_S))[0]:
