@@ -36,16 +36,22 @@ async def carry(session: Session, source: Broker, target: Broker) -> int:
     """Copy dead letters, and return their number. An interruption may copy one of them twice."""
     count = 0
     for queue, offsets in (await not_carried(session, source)).items():
-        own = await topic_config(session, source.address, queue.topic)
-        if own is not None and not own.perm & PERM_READ:  # as RocketMQ 4 creates it
-            await put_topic(session, source.address, replace(own, perm=own.perm | PERM_READ))
-        if await topic_config(session, target.address, queue.topic) is None:
-            settings = TopicConfig(topic_name=queue.topic, read_queue_nums=1, write_queue_nums=1)
-            await put_topic(session, target.address, settings)
+        for broker in source, target:
+            await _make_readable(session, broker, queue.topic)
         async for letter in read_messages(session, queue, _from(offsets.start), len(offsets)):
             await _copy(session, letter, queue, target)
             count += 1
     return count
+
+
+async def _make_readable(session: Session, broker: Broker, topic: str) -> None:
+    """Create the topic if needed. RocketMQ 4 creates it unreadable, and a move copies that."""
+    known = await topic_config(session, broker.address, topic)
+    if known is None:
+        settings = TopicConfig(topic_name=topic, read_queue_nums=1, write_queue_nums=1)
+        await put_topic(session, broker.address, settings)
+    elif not known.perm & PERM_READ:
+        await put_topic(session, broker.address, replace(known, perm=known.perm | PERM_READ))
 
 
 async def _copy(session: Session, letter: MessageExt, queue: Queue, target: Broker) -> None:

@@ -3,8 +3,10 @@
 import pytest
 
 from ledgermq import ClientError, PullConsumer, SimpleConsumer
+from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log import retention_rules
-from ledgermq.remoting.names import TOOLS_GROUP
+from ledgermq.broker.state.topics import new_one_queue_topic
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, TOOLS_GROUP
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.delivery.test_removals import set_disk
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
@@ -118,6 +120,22 @@ async def test_dead_letters_are_held_until_their_replay_and_refuse_nothing(
     await until(lambda: app.reader.min_offset(topic, 0) == 3)
     assert "removes 2 messages of %DLQ%mail" in caplog.text
     assert "refused" not in caplog.text
+
+
+async def test_abandoned_transactions_outlast_the_retention_time(site: Site, monkeypatch) -> None:
+    app, topic = await site.brokers.leader(), CHECK_MAX_TIME_TOPIC
+    await app.node.create_topic(new_one_queue_topic(topic))
+    await end_file(site)
+    await app.delivery.pop_queues.append([OutgoingRecord(topic, 0, b"x", b"", 0, 0, 0, bytes(8))])
+    await backlog(site)
+    monkeypatch.setattr(retention_rules, "_HOUR_MS", 1)
+    object.__setattr__(app.config, "unread_reserved_days", 36_500)
+    app.engine.remove_expired()
+    await until(lambda: app.engine.begin_pos)
+    assert (await holders(app), app.reader.min_offset(topic, 0)) == ({topic: 1}, 0)
+    object.__setattr__(app.config, "unread_reserved_days", 1)
+    app.engine.remove_expired()
+    await until(lambda: app.reader.min_offset(topic, 0) == 1)
 
 
 async def test_pops_leave_the_last_room_to_the_deletion_of_their_group(site: Site) -> None:
