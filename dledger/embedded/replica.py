@@ -50,10 +50,11 @@ class Replica:
         self.ended = asyncio.Event()
         self.tasks = Tasks()
         self._closing: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
         self.server = server = LogServer(config, self._callbacks(), host)
         self.calls = Forwarder(server, self._explain)
         self.applier = Applier(server, machine, self.calls)
-        self.leadership = Leadership(server, self.applier, self.check)
+        self.leadership = Leadership(server, self.applier, self.check, self._are_all_cancelled)
         self._compactor = Compactor(server, self.applier, snapshot_every)
         self._changer = MemberChanger(server, self._put_members)
 
@@ -98,6 +99,24 @@ class Replica:
         self.check()
         for work in (self.applier.run, self._tick, self._compact):
             self.tasks.start(self._guarded(work))
+        self._watching = self.loop.create_task(self._watch())
+        await asyncio.sleep(0)  # a task that has not started cannot catch its cancellation
+
+    async def _watch(self) -> None:
+        """Close the node if the program cancels all tasks, as `asyncio.run` does at its end."""
+        try:
+            await self.ended.wait()
+        except asyncio.CancelledError:
+            if self._closing is None:
+                self.failure = NodeStopped(
+                    "the program has cancelled its tasks. Close a node before you cancel all tasks"
+                )
+            self._end()
+            await self.close()
+            raise
+
+    def _are_all_cancelled(self) -> bool:
+        return self._watching is not None and self._watching.cancelling() > 0
 
     async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
         try:

@@ -5,7 +5,6 @@ from collections import Counter
 
 import pytest
 
-from ledgermq.dledger.embedded import node
 from tests.sim.invariants import ViolationError
 from tests.support.planted import PLANTED
 
@@ -22,9 +21,7 @@ OUTCOMES = (
 
 
 @pytest.fixture
-def secret(tmp_path, monkeypatch):
-    # A killed process would leave its log filters behind.
-    monkeypatch.setattr(node, "reword_logs", lambda: lambda: None)
+def secret(tmp_path):
     (tmp_path / "secret").write_text("s" * 32)
     return tmp_path / "secret"
 
