@@ -6,6 +6,7 @@ Simulations replace all of them.
 import asyncio
 import logging
 import secrets
+import shutil
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
@@ -56,6 +57,7 @@ class Host:
         new_id: returns a random id for a store or process.
         boot_id: identifies the machine's present boot; after a change, power may have failed.
         disk: the disk that holds the store.
+        free_bytes: returns the free space of a folder's disk.
         threads: returns an executor for a number of threads and a name.
         worker: returns the thread for a log's fsyncs, with a name.
         mono_s: monotonic clock in seconds, finer than `mono_ms`; only for latency metrics.
@@ -70,6 +72,7 @@ class Host:
     new_id: Callable[[], str] = lambda: secrets.token_hex(8)
     boot_id: str = field(default_factory=machine_boot_id)
     disk: Disk = field(default_factory=OsDisk)
+    free_bytes: Callable[[Path], int] = lambda folder: shutil.disk_usage(folder).free
     threads: Callable[[int, str], Executor] = _threads
     worker: Callable[[str], Worker] = Worker
     mono_s: Callable[[], float] = time.monotonic

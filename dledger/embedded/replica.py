@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from ledgermq.base.errors import CallerError, LedgerMQError, PeerError
+from ledgermq.base.errors import CallerError, LedgerMQError
 from ledgermq.base.net.addresses import join_address
 from ledgermq.base.net.listening import cannot_listen
 from ledgermq.base.tasks import Tasks, cancel_all
@@ -12,17 +12,16 @@ from ledgermq.dledger import advice
 from ledgermq.dledger.config import ServerCallbacks, ServerConfig
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId, Standing
-from ledgermq.dledger.member_changes import MemberChanger
-from ledgermq.dledger.member_list import MemberList, Members
-from ledgermq.dledger.member_steps import RequestedChange
 from ledgermq.dledger.server import LogServer
 
-from . import records
+from . import frames, records
 from .applier import Applier
 from .compactor import Compactor
-from .errors import NodeStopped, OutcomeUnknown, Unavailable, UsageError
+from .errors import NodeStopped
 from .forwarding import Forwarder
+from .health import Health
 from .leadership import Leadership
+from .membership import Membership
 from .settings import claim_folder
 from .values import StateMachine, Status
 
@@ -56,7 +55,8 @@ class Replica:
         self.applier = Applier(server, machine, self.calls)
         self.leadership = Leadership(server, self.applier, self.check, self._are_all_cancelled)
         self._compactor = Compactor(server, self.applier, snapshot_every)
-        self._changer = MemberChanger(server, self._put_members)
+        self._health = Health(server, self.applier)
+        self.membership = Membership(server, self.leadership, self.tasks, self.check, self._explain)
 
     def _callbacks(self) -> ServerCallbacks:
         # Lambdas, because the parts need the server, and are created after it.
@@ -72,9 +72,20 @@ class Replica:
             members_in=records.members_in,
             make_binding=records.planned,
             replaced=lambda: self.applier.members.records if self.applier.members else (),
-            on_moved=self._put_members,
-            on_forward=lambda peer, payload: self.calls.on_frame(peer, payload),  # noqa: PLW0108
+            on_moved=lambda members: self.membership.put(members),  # noqa: PLW0108
+            on_forward=self._on_forward,
         )
+
+    def _on_forward(self, peer: NodeId, payload: bytes) -> None:
+        match frames.decode(payload):
+            case frames.Backlog(unapplied):
+                self.server.report_backlog(peer, unapplied)
+            case frames.ChangeStep() as step:
+                self.membership.on_step(peer, step)
+            case frames.StepDone() as done:
+                self.membership.on_reply(done)
+            case other:
+                self.calls.on_frame(peer, other)
 
     def _on_commit(self, index: int, may_apply: bool) -> None:
         self.calls.on_commit(index)
@@ -126,12 +137,14 @@ class Replica:
 
     async def _tick(self) -> None:
         while not self.server.stopped:
+            self._health.tick()
+            self.leadership.tick()
             self.calls.tick()
             await asyncio.sleep(_TICK_S)
 
     async def _compact(self) -> None:
         while not self.server.stopped:
-            await self._compactor.run_once()
+            await self._compactor.run_once(is_full=bool(self.calls.full_disk))
             await asyncio.sleep(_TICK_S)
 
     def check(self) -> None:
@@ -179,8 +192,6 @@ class Replica:
             except LedgerMQError as e:  # each acknowledged entry is on disk already
                 log.error("the store was not closed cleanly: %s", e)
 
-    # --- leadership and members---------------------------------------------------------------
-
     async def transfer(self, to: NodeId | None) -> None:
         """Hand leadership over in a separate task: the caller may be a job, which it cancels."""
         task = self.tasks.start(self.leadership.transfer(to))
@@ -188,36 +199,6 @@ class Replica:
         await asyncio.wait([task])
         self.check()
         task.result()
-
-    def _put_members(self, members: Members) -> None:
-        server, core = self.server, self.server.core
-
-        def stage() -> None:
-            server.stage(records.own(MemberList(core.last_index + 1, core.term, members)))
-
-        server.change_members(members, stage)
-
-    async def change_members(self, change: RequestedChange, timeout_s: float) -> None:
-        """Do the steps of a change, until it is complete and committed."""
-        server, end_s = self.server, self.loop.time() + timeout_s
-        self.leadership.check_leader()
-        if change.remove == server.core.self_id and len(server.members.voters) > 1:
-            await self.transfer(None)
-            self.leadership.check_leader()
-        first = server.members.newest
-        try:
-            while waiting := self._changer.step(change):
-                if self.loop.time() >= end_s:
-                    raise Unavailable(f"the change of members has timed out: {waiting}")
-                await asyncio.sleep(_TICK_S)
-                self.leadership.check_leader()
-        except PeerError as e:
-            raise UsageError(e.remark) from None
-        except (NodeStopped, Unavailable) as e:
-            if server.members.newest == first:
-                raise
-            text = f"{e}. The change has begun; the same call continues it"
-            raise OutcomeUnknown(text) from None
 
     # --- status -------------------------------------------------------------------------------
 
@@ -230,6 +211,8 @@ class Replica:
             term=server.core.term,
             first_index=self.applier.first_index,
             applied_index=self.applier.applied,
+            commit_index=self._health.commit,
+            lag=self._health.lag,
             members={name: join_address(*member[:2]) for name, member in members.now.items()},
             voters=members.voters,
             problems=(self._reason()[0],) if has_ended else self._problems(),
@@ -250,6 +233,8 @@ class Replica:
             and "if a node runs, the log says why it is not connected, such as another secret",
             core.standing is not Standing.MEMBER
             and "this node has no vote until a leader has brought it up to date",
+            *self._health.problems(),
+            self.leadership.problem,
             self.calls.full_disk,
             self._compactor.problem,
             advice.about_peers(server),

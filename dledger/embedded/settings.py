@@ -28,6 +28,8 @@ from .records import too_new
 from .values import Tls
 
 MIN_FILE_BYTES, MAX_FILE_BYTES = 64 << 10, 1 << 30
+# Only whole files of the entry index are removed, so a broker's would fill a small disk.
+_INDEX_BYTES = 4 << 20
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 # An empty file whose name has the version of the store.
 _MARK = "node-1"
@@ -136,6 +138,7 @@ def server_config(
         folder=Path(folder).absolute(),
         data_folder=None,
         segment_bytes=file_bytes,
+        index_bytes=_INDEX_BYTES,
         sync_flush=True,
         flush_interval_ms=0,
         address="",

@@ -51,6 +51,9 @@ class Status:
         term: the number of the newest election.
         first_index: where this node's log starts.
         applied_index: the last entry that this node has applied; -1 before the first.
+        commit_index: the last entry that the group has committed, as far as this node knows.
+        lag: by name, how many committed entries a member has not applied. The leader has all
+            members, with what each has last confirmed; another node has only itself.
         members: the address of each member, by its name.
         voters: the members with a vote; a new one has none until it has copied the log.
         problems: a sentence for each thing that needs attention; none in a healthy group.
@@ -60,6 +63,8 @@ class Status:
     term: int
     first_index: int
     applied_index: int
+    commit_index: int
+    lag: Mapping[str, int]
     members: Mapping[str, str]
     voters: tuple[str, ...]
     problems: tuple[str, ...]

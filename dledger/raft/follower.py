@@ -40,6 +40,7 @@ def on_heartbeat(s: RaftState, m: Heartbeat) -> None:
     """Follow the leader and its commit index; reply to the heartbeat."""
     if m.term == s.term:
         _hear_leader(s, m.sender)
+        s.heartbeat_commit = m.commit
         _follow_commit(s, m.commit)
     reply = HeartbeatReply(s.config.self_id, s.term, m.seq, s.standing, s.disk.report.code)
     s.send(m.sender, reply)

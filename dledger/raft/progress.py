@@ -2,6 +2,7 @@
 
 from collections import deque
 from enum import Enum
+from typing import NamedTuple
 
 from ledgermq.dledger.ids import NEVER_MS, NONE, Standing
 
@@ -17,6 +18,20 @@ class Phase(Enum):
     REPLICATE = 2
     # A snapshot, because the follower needs entries that the leader has removed.
     SNAPSHOT = 3
+
+
+class FollowerView(NamedTuple):
+    """What a leader's owner sees of a follower; see `Progress`.
+
+    Attributes:
+        is_expected: it is connected, or has got a snapshot in this term. A follower that restores
+            a large one may lose its connection.
+    """
+
+    match: int
+    unapplied: int | None
+    heard_ms: int
+    is_expected: bool
 
 
 class Progress:
@@ -47,6 +62,7 @@ class Progress:
         "session",
         "snapshot_base",
         "standing",
+        "unapplied",
     )
 
     def __init__(self, next_index: int, now_ms: int, standing: Standing | None = None) -> None:
@@ -68,6 +84,8 @@ class Progress:
         self.session = 0
         # How full its disk is, as reported in this session.
         self.disk = DiskReport()
+        # How many committed entries it has not applied, as reported in this session, if at all.
+        self.unapplied: int | None = None
         # Highest index up to which its log is known to be equal to this one, and on its disk.
         self.match = NONE
         # Acks below this index may end inside an append, so they commit no entry of it.
@@ -107,6 +125,7 @@ class Progress:
         self.next = next_index
         self.barrier = None
         self.disk = DiskReport()
+        self.unapplied = None
         self.start_probing()
 
     def start_probing(self) -> None:

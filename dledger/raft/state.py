@@ -74,8 +74,9 @@ class RaftState:
         self.push_session = NONE
         # Pushes up to this session are ignored, because one of them could not be written.
         self.failed_session = NONE
-        # Highest commit index that a leader has sent.
-        self.leader_commit = NONE
+        # Highest commit index that a leader has sent, and the last one in a heartbeat. They differ
+        # after a bootstrap.
+        self.leader_commit = self.heartbeat_commit = NONE
         self.leader_heard_ms = NEVER_MS
         # Until then a lease may rest on the longer election timeout of the previous process.
         self.promised_until_ms = NEVER_MS

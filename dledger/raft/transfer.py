@@ -17,6 +17,8 @@ _UNSETTLED_GRACE_MS = 3000
 _DECLINED_MS = FIRST_WAIT_MS
 # A leader without room retries a hand-over sooner.
 _FULL_RETRY_MS = 2000
+# Assumed for a follower that reports no backlog: more than a ready one has, less than a replay.
+_UNKNOWN_BACKLOG = 1000
 
 
 def on_transfer(s: RaftState, target: NodeId | None) -> None:
@@ -51,10 +53,15 @@ def _best_follower(s: RaftState, max_percent: int = 100) -> NodeId | None:
     able = [(peer, p) for peer, p in s.counted.items() if _can_take_over(s, p)]
     best = max(
         (f for f in able if f[1].disk.percent <= max_percent),
-        key=lambda f: (_has_room(f[1]), is_fit(s, f[0]), _since_declined_ms(s, f[1]), f[1].match),
+        key=lambda f: (_has_room(f[1]), is_fit(s, f[0]), _since_declined_ms(s, f[1]), _done(f[1])),
         default=None,
     )
     return best[0] if best is not None else None
+
+
+def _done(p: Progress) -> int:
+    """Estimate the last entry that a follower has applied; it cannot serve during a replay."""
+    return p.match - (_UNKNOWN_BACKLOG if p.unapplied is None else p.unapplied)
 
 
 def is_fit(s: RaftState, peer: NodeId) -> bool:

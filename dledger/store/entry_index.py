@@ -19,7 +19,8 @@ from .segments import Segments
 log = logging.getLogger(__name__)
 
 UNIT_BYTES = 32
-UNITS_PER_SEGMENT = 5_242_880
+# The size of Java's index files.
+INDEX_BYTES = UNIT_BYTES * 5_242_880
 UNIT = struct.Struct(">iqiqq")
 # Units are buffered, so that an append costs one system call, not two.
 _BUFFER_BYTES = 64 << 10
@@ -41,14 +42,13 @@ class IndexUnit(NamedTuple):
 class EntryIndex:
     """The units of all entries; those since the last flush are in memory."""
 
-    def __init__(self, folder: Path, disk: Disk | None = None) -> None:
-        """Open the files. If they do not fit this format, remove them: they can be rebuilt."""
+    def __init__(self, folder: Path, disk: Disk | None = None, size: int = INDEX_BYTES) -> None:
+        """Open the files. If they do not fit this size, remove them: they can be rebuilt."""
         disk = disk or OsDisk()
-        size = UNIT_BYTES * UNITS_PER_SEGMENT
         try:
             self.segments = Segments(folder, size, repair_size=True, disk=disk)
-        except CallerError as e:
-            log.warning("%s is rebuilt: %s", folder, e)
+        except CallerError:
+            log.warning("%s is rebuilt, because its files do not have %d bytes", folder, size)
             disk.remove_folder(folder)
             self.segments = Segments(folder, size, repair_size=True, disk=disk)
         # First index that is only in memory, and the units from there on. Both are replaced

@@ -2,6 +2,8 @@
 
 Files are not memory-mapped: a page fault would hold the interpreter's lock, and a write on a full
 disk would raise SIGBUS. Reads on the event loop use `preadv(RWF_NOWAIT)`.
+
+Only the newest files stay open. An older one is opened for each call, and counts as not cached.
 """
 
 import errno
@@ -9,8 +11,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from itertools import islice
 from pathlib import Path
 
+from ledgermq.base.net.open_files import file_limit
 from ledgermq.dledger.disk import Disk, OsDisk, Ranges, ensure_folder
 from ledgermq.dledger.errors import CallerError, DiskFullError, StorageError, storage_error
 from ledgermq.dledger.names import NODE_NAMES, Names
@@ -24,6 +28,8 @@ _BLOCK_BYTES = 4096
 _NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 # Removed files that are kept open: more than there can be reads in threads.
 _KEPT_OPEN = 64
+# The files of a log take one in so many of the descriptors that the process may have.
+OPEN_SHARE = 8
 
 
 class Segments:
@@ -66,7 +72,12 @@ class Segments:
         with translated_errors(folder, "open"):
             ensure_folder(self.disk, folder)
             files = self.disk.names(folder)
+        # Start offsets of all files, and the descriptors of the open ones.
+        self._bases: set[int] = set()
         self._fds: dict[int, int] = {}
+        self._max_open = file_limit() // OPEN_SHARE
+        # The files that a call is using, perhaps in a thread; they must not be closed.
+        self._in_use: list[int] = []
         # Start offsets of the files that had their full size when they were opened.
         self.whole: set[int] = set()
         self.threads: Executor | None = None
@@ -84,9 +95,10 @@ class Segments:
         try:
             for name in found:
                 self._open(folder / name, repair_size=repair_size)
-            for base in self._fds.keys() - self.whole:
-                with translated_errors(self.path_of(base), "write"):
-                    self.disk.truncate(self._fds[base], segment_bytes)
+            for base in self._bases - self.whole:
+                with translated_errors(self.path_of(base), "write"), self._file(base) as fd:
+                    if fd is not None:
+                        self.disk.truncate(fd, segment_bytes)
         except BaseException:
             self.close()
             raise
@@ -94,8 +106,7 @@ class Segments:
     def _open(self, path: Path, *, repair_size: bool) -> None:
         base = int(path.name)
         with translated_errors(path, "open"):
-            fd = self._fds[base] = self.disk.open(path)
-            size = self.disk.size(fd)
+            size = self.disk.size(self._keep_open(base, self.disk.open(path)))
         fits = size in (0, self.segment_bytes) or (repair_size and size < self.segment_bytes)
         if base % self.segment_bytes or not fits:
             raise CallerError(
@@ -106,10 +117,38 @@ class Segments:
         if size == self.segment_bytes:
             self.whole.add(base)
 
+    def _keep_open(self, base: int, fd: int) -> int:
+        """Add a file's descriptor, and close the oldest other one if there are too many."""
+        self._bases.add(base)
+        self._fds[base] = fd
+        for old in list(islice(self._fds, max(len(self._fds) - self._max_open, 0))):
+            # In this order, because a thread marks a file before it looks for the descriptor.
+            old_fd = self._fds.pop(old)
+            if old in self._in_use:
+                self._fds[old] = old_fd
+            else:
+                self.disk.close(old_fd)
+        return fd
+
+    @contextmanager
+    def _file(self, base: int) -> Iterator[int | None]:
+        """Yield the descriptor of a file, or None if there is no such file. May run in a thread."""
+        self._in_use.append(base)
+        fd, own = self._fds.get(base), None
+        try:
+            if fd is None and base in self._bases:
+                with suppress(FileNotFoundError):  # it was removed a moment ago
+                    fd = own = self.disk.open(self.path_of(base))
+            yield fd
+        finally:
+            self._in_use.remove(base)
+            if own is not None:
+                self.disk.close(own)
+
     @property
     def bases(self) -> list[int]:
         """Start offsets of the existing files, ascending."""
-        return sorted(self._fds)
+        return sorted(self._bases)
 
     def path_of(self, pos: int) -> Path:
         """Return the path of the file that holds `pos`."""
@@ -131,7 +170,9 @@ class Segments:
         try:
             fd = self._fds.get(base)
             if fd is None:
-                fd = self._create(base)
+                is_new = base not in self._bases
+                fd = self._create(base) if is_new else self.disk.open(self.path_of(base))
+                self._keep_open(base, fd)
             done = self.disk.pwrite(fd, data, offset)
             while done < len(data):
                 done += self.disk.pwrite(fd, memoryview(data)[done:], offset + done)
@@ -147,7 +188,6 @@ class Segments:
         except BaseException:
             self.disk.close(fd)
             raise
-        self._fds[base] = fd
         self._has_new_names = True
         return fd
 
@@ -161,7 +201,7 @@ class Segments:
         while pos > start:
             base = (pos - 1) - (pos - 1) % self.segment_bytes
             low = max(start, base, pos - _ZERO_WRITE_BYTES)
-            if base in self._fds:
+            if base in self._bases:
                 self.write(low, _ZERO_CHUNK[: pos - low])
             pos = low
 
@@ -195,9 +235,10 @@ class Segments:
     def written_after(self, pos: int) -> Iterator[tuple[int, int]]:
         """Yield (position, size) of each range from `pos` to its segment's end that is no hole."""
         base = pos - pos % self.segment_bytes
-        fd, end = self._fds.get(base), base + self.segment_bytes
-        while fd is not None and pos < end:
-            data = self.disk.next_data(fd, pos - base)
+        end = base + self.segment_bytes
+        while pos < end:
+            with translated_errors(self.path_of(base), "open"), self._file(base) as fd:
+                data = None if fd is None else self.disk.next_data(fd, pos - base)
             if data is None:
                 return
             pos = base + data
@@ -217,7 +258,9 @@ class Segments:
         """Move a file into another folder of its file system; the caller syncs both folders."""
         self.disk.rename(self.path_of(base), folder / self.path_of(base).name)
         self._dirty.discard(base)
-        self._dropped.append(self._fds.pop(base))
+        self._bases.remove(base)
+        if base in self._fds:
+            self._dropped.append(self._fds.pop(base))
 
     def _drop(self, bases: list[int]) -> None:
         """Remove files, in this order.
@@ -226,7 +269,8 @@ class Segments:
         back an empty file. They are closed much later, because a thread may still read from one,
         and must not find another file under its descriptor.
         """
-        removed = [self._fds.pop(base) for base in bases]
+        self._bases.difference_update(bases)
+        removed = [self._fds.pop(base) for base in bases if base in self._fds]
         for base in bases:
             self._dirty.discard(base)
             self.disk.remove(self.path_of(base))
@@ -280,12 +324,12 @@ class Segments:
         Raises:
             StorageError: see `sync`.
         """
-        fd = self._fds.get(pos - pos % self.segment_bytes)
-        if fd is not None:
-            try:
-                self.disk.fdatasync(fd)
-            except OSError as e:
-                raise self._note_failure(e, self.path_of(pos), "fdatasync") from e
+        try:
+            with self._file(pos - pos % self.segment_bytes) as fd:
+                if fd is not None:
+                    self.disk.fdatasync(fd)
+        except OSError as e:
+            raise self._note_failure(e, self.path_of(pos), "fdatasync") from e
 
     def _note_failure(self, e: OSError, path: Path, what: str) -> StorageError:
         error = storage_error(e, path, what)
@@ -300,11 +344,10 @@ class Segments:
         May block on the disk.
         """
         offset = pos % self.segment_bytes
-        fd = self._fds.get(pos - offset)
-        if fd is None:
-            return b""
+        size = min(size, self.segment_bytes - offset)
         try:
-            return self.disk.pread(fd, min(size, self.segment_bytes - offset), offset)
+            with self._file(pos - offset) as fd:
+                return b"" if fd is None else self.disk.pread(fd, size, offset)
         except OSError as e:
             raise storage_error(e, self.path_of(pos), f"read at {pos}") from e
 
@@ -315,7 +358,7 @@ class Segments:
         the bytes behind it.
         """
         base = pos - pos % self.segment_bytes
-        end = min(pos + size, base + self.segment_bytes) if base in self._fds else pos
+        end = min(pos + size, base + self.segment_bytes) if base in self._bases else pos
         parts: list[bytes] = []
         while pos < end:
             part = b""
@@ -345,7 +388,7 @@ class Segments:
         """Close the files."""
         for fd in (*self._fds.values(), *self._to_empty, *self._dropped):
             self.disk.close(fd)
-        for closed in (self._fds, self._to_empty, self._dropped):
+        for closed in (self._bases, self._fds, self._to_empty, self._dropped):
             closed.clear()
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.dledger import Compacted, Node
-from ledgermq.dledger.embedded import forwarding
+from ledgermq.dledger.embedded import frames
 from ledgermq.dledger.embedded.proposals import Batch, Gap, NoRoom
 from tests.golden.captured import DATA
 from tests.integration.dledger.library.nodes import SMALL_FILES, Sum, new_address
@@ -57,11 +57,14 @@ async def test_stores_of_format_1_open_whole(tmp_path):
         (Batch(3, 7, 1, 4, [(5, 0x81, b"x")]), "960103070104919305cc81c40178"),
         (NoRoom(3, 7, 5, 6), "950203070506"),
         (Gap(7, 1), "93030701"),
+        (frames.Backlog(9), "920409"),
+        (frames.ChangeStep(1, ("d", "h:1"), "c"), "94050192a164a3683a31a163"),
+        (frames.StepDone(1, 8, has_changed=True, waiting="w"), "96060108c3a177a0"),
     ],
 )
 def test_payloads_of_forward_frames_keep_their_bytes(message, payload):
-    assert forwarding._encode(message) == bytes.fromhex(payload)
-    assert forwarding._decode(bytes.fromhex(payload)) == message
+    assert frames.encode(message) == bytes.fromhex(payload)
+    assert frames.decode(bytes.fromhex(payload)) == message
 
 
 if __name__ == "__main__":

@@ -24,10 +24,15 @@ def raise_file_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
+def file_limit() -> int:
+    """Return how many files this process may have open."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return _MAX_LIMIT if soft == resource.RLIM_INFINITY else soft
+
+
 def max_connections() -> int:
     """Return how many connections leave enough files for the store; without them a broker stops."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    limit = _MAX_LIMIT if soft == resource.RLIM_INFINITY else soft
+    limit = file_limit()
     return limit - min(max(limit // 4, _MIN_FOR_FILES), limit // 2)
 
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from random import Random
 
@@ -58,7 +58,10 @@ class Program:
             snapshot_every=40,
             file_bytes=MIN_FILE_BYTES,
         )
-        self.node._host = process.host()
+        self.node._host = replace(
+            process.host(),
+            free_bytes=lambda _: 1 << 40 if machine.disk.room is None else machine.disk.room,
+        )
         self.is_open = self.is_excused = False
         self._numbers, self._rng = count(), Random(process.rng.random())
         self._unknown: list[int] = []

@@ -324,3 +324,42 @@ def test_holes_are_skipped_or_read_as_zeros(
         s.clear_after(3)
         assert s.read(0, 1 << 20) == b"abc" + bytes((1 << 20) - 3)
         s.close()
+
+
+def test_only_the_newest_files_stay_open(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("ledgermq.dledger.store.segments.file_limit", lambda: 32)
+    disk = FaultyDisk()
+    bases = [n * SIZE for n in range(20)]
+    s = Segments(tmp_path, SIZE, disk=disk)
+    for base in bases:
+        s.write(base, b"%9d" % base)
+    s.sync()
+    assert disk.paths("fdatasync") == [s.path_of(base) for base in bases]
+    assert len(disk.opened) == 4
+    s.close()
+    s = Segments(tmp_path, SIZE, disk=disk)
+    assert [int(s.read_around(base, 9)) for base in s.bases] == bases
+    assert (s.read_nowait(0, 9), len(disk.opened)) == (None, 4)
+    s.drop_below(2 * SIZE)
+    s.drop_from(4 * SIZE)
+    s.zero(2 * SIZE, 2 * SIZE + 9)
+    s.clear_after(3 * SIZE + 2)
+    assert [s.read(base, 9) for base in bases[1:5]] == [b"", bytes(9), b"  " + bytes(7), b""]
+    s.close()
+    assert not disk.opened
+
+
+def test_a_file_stays_open_while_a_thread_reads_it(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("ledgermq.dledger.store.segments.file_limit", lambda: 32)
+    disk = FaultyDisk()
+    s = Segments(tmp_path, SIZE, disk=disk)
+    s.write(0, b"first")
+
+    def write_others(_call) -> bool:
+        for n in range(1, 20):
+            s.write(n * SIZE, b"other")
+        return False
+
+    disk.fail("pread", when=write_others)
+    assert s.read(0, 5) == b"first"
+    s.close()

@@ -116,9 +116,7 @@ async def test_members_are_replaced_added_and_removed(tmp_path):
         assert node.status().members["d"] == address
         await until(lambda: "has removed this node" in str(nodes[old].status().problems))
         await nodes.lose(old)
-        with pytest.raises(NotLeader):
-            await node.remove_member(leader)
-        await nodes[node.status().leader].remove_member(leader)
+        await node.remove_member(leader)
         await nodes.lose(leader)
         assert await nodes["d"].submit(b"0") == count
         assert nodes["d"].status().voters == (one, "d")
