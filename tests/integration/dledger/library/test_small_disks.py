@@ -8,7 +8,7 @@ from ledgermq.dledger import Node
 from tests.support import until
 from tests.support.disks import small_disk
 
-from .nodes import Sum, new_address
+from .nodes import Nodes, Sum, new_address
 
 
 @pytest.mark.thorough
@@ -26,3 +26,16 @@ async def test_no_append_fails_with_the_default_arguments(tmp_path, size, count)
                 await asyncio.gather(*(node.append(data) for _ in range(at_once)))
             assert await node.submit(b"0") == count // at_once * at_once
             await until(lambda: not (folder / "index" / f"{0:020}").exists() or count < 10**6)
+
+
+@pytest.mark.thorough
+async def test_a_follower_catches_up_although_the_leaders_log_exceeds_its_disk(tmp_path):
+    with small_disk(tmp_path / "c", 120 << 20):
+        async with Nodes(tmp_path) as nodes:
+            await nodes.pop("c").close()
+            node, count = nodes["a"], 0
+            while count < 4400:
+                calls = (node.append(b"1".ljust(50_000)) for _ in range(40))
+                count += len(await asyncio.gather(*calls))
+            await (await nodes.open("c")).sync(timeout=30)
+            assert nodes.states["c"].total == count
