@@ -1,7 +1,7 @@
 """The types that a program gives to a `Node`, or gets from it."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from os import PathLike
 from typing import Any, Protocol
 
@@ -63,8 +63,8 @@ class Status:
     term: int
     first_index: int
     applied_index: int
-    commit_index: int
-    lag: Mapping[str, int]
+    commit_index: int = -1
+    lag: Mapping[str, int] = field(default_factory=dict)
     members: Mapping[str, str]
     voters: tuple[str, ...]
     problems: tuple[str, ...]

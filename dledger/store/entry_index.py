@@ -19,8 +19,7 @@ from .segments import Segments
 log = logging.getLogger(__name__)
 
 UNIT_BYTES = 32
-# The size of Java's index files.
-INDEX_BYTES = UNIT_BYTES * 5_242_880
+UNITS_PER_SEGMENT = 5_242_880
 UNIT = struct.Struct(">iqiqq")
 # Units are buffered, so that an append costs one system call, not two.
 _BUFFER_BYTES = 64 << 10
@@ -42,9 +41,10 @@ class IndexUnit(NamedTuple):
 class EntryIndex:
     """The units of all entries; those since the last flush are in memory."""
 
-    def __init__(self, folder: Path, disk: Disk | None = None, size: int = INDEX_BYTES) -> None:
+    def __init__(self, folder: Path, disk: Disk | None = None, size: int | None = None) -> None:
         """Open the files. If they do not fit this size, remove them: they can be rebuilt."""
         disk = disk or OsDisk()
+        size = size or UNIT_BYTES * UNITS_PER_SEGMENT
         try:
             self.segments = Segments(folder, size, repair_size=True, disk=disk)
         except CallerError:

@@ -21,7 +21,7 @@ from ledgermq.dledger.names import NODE_NAMES, Names
 from . import fence
 from .copy_marker import CopyMarker
 from .early_removal import EarlyRemoval
-from .entry_index import INDEX_BYTES, UNIT_BYTES
+from .entry_index import UNIT_BYTES
 from .hard_state import HardState
 from .identity import StoreIdentity
 from .last_run import DamageFile, LastRunFile
@@ -70,7 +70,7 @@ class MemberStore:
         group: str,
         self_id: str,
         segment_bytes: int,
-        index_bytes: int = INDEX_BYTES,
+        index_bytes: int | None = None,
         sync_flush: bool = True,
         alone: bool = False,
         members: Collection[str] | None = None,
@@ -88,7 +88,7 @@ class MemberStore:
             group: name of the node's group.
             self_id: id of the node.
             segment_bytes: size of a log file.
-            index_bytes: size of a file of the entry index.
+            index_bytes: see `open_ledger`.
             sync_flush: entries count after their fsync; otherwise a loss of power may remove some.
             alone: the configuration has no other node that could repair damage. Ignored once
                 the log defines the members.
