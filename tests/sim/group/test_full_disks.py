@@ -76,7 +76,9 @@ def test_every_kept_message_is_delivered(kind: str, size: int, seed: int) -> Non
         ),
     ],
 )
-def test_a_group_that_unread_messages_have_filled_recovers(seed: int, size: int, way: str) -> None:
+def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one story
+    seed: int, size: int, way: str
+) -> None:
     """Meanwhile another consumer group commits all the time, and nodes fail."""
     with closing(Group(seed, SETTINGS)) as group:
         assert has_holds(seed)
@@ -114,13 +116,14 @@ def test_a_group_that_unread_messages_have_filled_recovers(seed: int, size: int,
         assert world.run_until(traffic._spawn(fill()).done, 60 * S)
         assert len(group.deliveries.missing()) > 100
         run.nemesis.start()
-        for step in range(600):
+        for step in range(1400):
             if step == 40:
                 run.nemesis.stop()
                 run.recover()
             commit(step)
             world.run(210 * MS)
         assert group.truth.metadata.log_begin == 0
+        assert not group.leader().replica.gauge.is_exhausted
         assert f"consumer group {to.group} holds" in group.leader().replica.gauge.any_refusal
         if way == "read":
             consumer.is_draining = True
