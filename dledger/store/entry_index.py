@@ -41,14 +41,14 @@ class IndexUnit(NamedTuple):
 class EntryIndex:
     """The units of all entries; those since the last flush are in memory."""
 
-    def __init__(self, folder: Path, disk: Disk | None = None) -> None:
-        """Open the files. If they do not fit this format, remove them: they can be rebuilt."""
+    def __init__(self, folder: Path, disk: Disk | None = None, size: int | None = None) -> None:
+        """Open the files. If they do not fit this size, remove them: they can be rebuilt."""
         disk = disk or OsDisk()
-        size = UNIT_BYTES * UNITS_PER_SEGMENT
+        size = size or UNIT_BYTES * UNITS_PER_SEGMENT
         try:
             self.segments = Segments(folder, size, repair_size=True, disk=disk)
-        except CallerError as e:
-            log.warning("%s is rebuilt: %s", folder, e)
+        except CallerError:
+            log.warning("%s is rebuilt, because its files do not have %d bytes", folder, size)
             disk.remove_folder(folder)
             self.segments = Segments(folder, size, repair_size=True, disk=disk)
         # First index that is only in memory, and the units from there on. Both are replaced
