@@ -87,7 +87,7 @@ def test_a_group_moves_online(java: Cluster, ours: Cluster, tmp_path: Path) -> N
 
         dead = "-n", java.name_server, "-t", "%DLQ%stock"
         # Older releases of RocketMQ create this topic without the permission to read it.
-        run("mqadmin", "updateTopic", *dead, "-c", "RaftCluster", "-r", "1", "-w", "1", "-p", "2")
+        run("mqadmin", "updateTopic", *dead, "-b", OLD, "-r", "1", "-w", "1", "-p", "2")
         wait_until(lambda: java.route("%DLQ%stock"), what="the route of the dead letters")
         run("mqadmin", "sendMessage", *dead, "-p", "no postage")
         run("ledgermq", "move", "copy", *both, "--pause", "5")

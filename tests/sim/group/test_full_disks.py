@@ -57,6 +57,9 @@ def test_every_kept_message_is_delivered(kind: str, size: int, seed: int) -> Non
         run.nemesis.start()
         world.run(15 * S)
         run.nemesis.stop()
+        # As in a whole run: after damage at one node and a torn log at another, it bootstraps.
+        run.operator.start()
+        run.operator.stop()
         run.recover()
         consumer.is_draining = True
         traffic._drain()
