@@ -12,7 +12,7 @@ from tests.mutants.tree import LINKED
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = sorted(p.parent.name for p in ROOT.glob("ledgermq/*/__init__.py"))
 # Folders that exist on the machine of the author, and nowhere else; home/rocketmq is in the image.
-FOREIGN_PATHS = re.compile(r"(?<![\w.$}])/(work|root|home/(?!rocketmq/)\w+|Users/\w+)/")
+FOREIGN_PATHS = re.compile(r"(?<![\w.$}])/(work|root|home/(?!rocketmq/|you/)\w+|Users/\w+)/")
 # In a worktree `.git` is a file with the path of the checkout.
 UNCHECKED = {"test_tidy.py", ".coverage", ".git"}
 TEXT_SUFFIXES = {"", ".py", ".sh", ".md", ".toml", ".conf", ".properties", ".xml", ".txt", ".java"}

@@ -52,6 +52,7 @@ class Wire(asyncio.Protocol):
         self.counted_bytes = 0
         # Whether the next bytes that arrive cause a receipt.
         self.owes_receipt = False
+        self._receipt: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Asyncio: the connection is open."""
@@ -79,7 +80,7 @@ class Wire(asyncio.Protocol):
             self.abort()
         if self.owes_receipt:
             self.owes_receipt = False
-            asyncio.get_running_loop().call_later(RECEIPT_S, self.send_receipt)
+            self._receipt = asyncio.get_running_loop().call_later(RECEIPT_S, self.send_receipt)
 
     def send_receipt(self) -> None:
         """Tell the other side how many bytes have arrived."""
@@ -89,6 +90,8 @@ class Wire(asyncio.Protocol):
     def connection_lost(self, _exc: Exception | None) -> None:
         """Asyncio: the connection is closed."""
         forks.forget(self._fd)
+        if self._receipt is not None:
+            self._receipt.cancel()
         self._on_lost(self._problem)
 
     @property

@@ -197,8 +197,9 @@ class MemberStore:
             raise FencedError(folder, self._identity.store_id, self._names)
         self.lifted_version = fence.lifted_version(folder, disk)
         self.restored_term = restored_term(folder, disk, self._names)
-        self.early_removal = EarlyRemoval(folder, disk)
-        self.replaces = disk.exists(folder / REPLACES)
+        with translated_errors(folder, "read"):
+            self.early_removal = EarlyRemoval(folder, disk)
+            self.replaces = disk.exists(folder / REPLACES)
 
     def fence(self, replacement: Record) -> FencedError:
         """Write the fence file, so that no later start opens the store; return the error."""

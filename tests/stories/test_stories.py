@@ -15,7 +15,7 @@ import ledgermq
 from tests.support.cluster import ROOT
 
 from . import coverage, exceptions
-from .comparison import INTENDED, Difference, differences, intended_since
+from .comparison import INTENDED, Difference, Intended, differences, intended_since
 from .model import Event, Measurements, Model, Outcome, Progress, Sent, Violation
 from .player import Player
 from .rounds import ROUND_SIZE, Round, generate, to_rounds
@@ -166,7 +166,8 @@ def test_only_differences_beyond_the_tolerances_count_unless_they_are_intended()
         "refusals",
     ]
     assert not differences(parse(STORY), old | {"delay": 12}, old)
-    assert not differences(parse(f"{STORY}outage error"), old | {"delay": 30}, old, INTENDED)
+    outages = [Intended("delay", "outage", "")]
+    assert not differences(parse(f"{STORY}outage error"), old | {"delay": 30}, old, outages)
 
 
 def test_a_difference_is_intended_only_in_the_release_that_announces_it() -> None:
@@ -175,7 +176,7 @@ def test_a_difference_is_intended_only_in_the_release_that_announces_it() -> Non
     assert intended_since(changelog, changelog) == intended_since("", "") == []
 
 
-@pytest.mark.parametrize(("calls", "counts"), [("poll", False), ("work poll", True)])
+@pytest.mark.parametrize(("calls", "counts"), [("work", False), ("poll", True)])
 def test_an_intended_difference_covers_only_later_progress(calls: str, counts: bool) -> None:
     steps = parse("start single" + "".join(f'\ncall {c} {{"group": "g1"}}' for c in calls.split()))
     names = (f"result of line {rest}" for rest in ("3, lag", "3, stored", "1, lag"))
@@ -203,7 +204,7 @@ def test_a_script_differs_by_its_times_and_its_results() -> None:
 
 @pytest.mark.parametrize(("third", "lines"), [("stored", [2, 3, 4, 5, 6]), ("lag", [2])])
 def test_only_an_intended_result_hides_the_next_ones(third: str, lines: list[int]) -> None:
-    steps = parse('start single\ncall poll {"group": "g1"}')
+    steps = parse('start single\ncall work {"group": "g1"}')
     names = [f"result of line {n}, {third if n == 3 else 'stored'}" for n in range(2, 9)]
     found = differences(steps, dict.fromkeys(names, "1"), dict.fromkeys(names, "0"), INTENDED)
     assert [one.line for one in found] == lines

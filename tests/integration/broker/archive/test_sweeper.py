@@ -131,7 +131,9 @@ class Scene:
 @pytest.fixture
 async def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
     expired_ms: dict[int, int] = {}
-    monkeypatch.setattr(AgeClock, "expired_ms", lambda _self, hours: expired_ms.get(hours, 0))
+    monkeypatch.setattr(
+        AgeClock, "expired_ms", lambda _, hours: expired_ms.get(hours, 0) if hours else wall_ms()
+    )
     monkeypatch.setattr(uploader, "SNAPSHOT_MS", 0)
     with using(store := MemoryStore()):
         async with Brokers(tmp_path / "group", **SETTINGS) as group:

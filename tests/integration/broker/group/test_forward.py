@@ -237,7 +237,7 @@ async def test_send_that_waits_in_vain_names_a_full_disk(
         leader.gate.hold_ms = 50
         with monkeypatch.context() as patch:
             patch.setattr(Node, "takes_appends", False)
-            patch.setattr(leader.node, "_refuses", lambda _kind: "the disk is full")
+            patch.setattr(Node, "disk_refusal", "the disk is full")
             reply = await group.ask(leader, send_request("T"))
     assert reply.remark.startswith("[NOT_LEADER]")
     assert reply.remark.endswith("; the disk is full")
