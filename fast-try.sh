@@ -10,7 +10,12 @@ bin=$(dirname "$(readlink -f -- "$0")")/bin
 folder=~/rmqstore
 # shellcheck disable=SC3067  # dash, ash, bash and ksh have -O
 if [ -O /tmp/rmqstore ] && [ -O /tmp/rmqstore/run ]; then folder=/tmp/rmqstore; fi
-last_venv=${STORE_ROOT:-$folder}/run/venv
+run=${STORE_ROOT:-$folder}/run last_venv=${STORE_ROOT:-$folder}/run/venv
+if [ -n "$(find "$run" "$run/." -prune ! -user 0 ! -user "$(id -u)" 2>/dev/null)" ]; then
+    echo "$run belongs to another user, whose programs this command would run." >&2
+    echo "Run it as that user, or choose another folder with STORE_ROOT." >&2
+    exit 1
+fi
 if [ -z "${LEDGERMQ_VENV:-}" ] && [ -f "$last_venv" ]; then LEDGERMQ_VENV=$(cat "$last_venv"); fi
 unset ROCKETMQ_HOME
 . "$bin/python-run.sh"

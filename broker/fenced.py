@@ -37,9 +37,10 @@ async def serve_fenced(config: BrokerConfig, fenced: FencedError, stopping: asyn
     """
     listener = RemotingServer(
         _registry(config),
-        host=config.bind_address,
+        host=config.host,
         tls=server_tls(config.tls),
         balancers=config.balancers,
+        refusal=config.refusal,
     )
     await listener.start([config.listen_port])
     client = RemotingClient(sign=read_access(config).sign, tls=client_tls(config.tls))

@@ -35,6 +35,7 @@ class Names:
         recover: lets the group continue with this node's log; `recover_start` is the whole start.
         force: with `recover`, even if another log is longer.
         set_aside: with `recover`, even if intact entries are behind the damage.
+        without_secret: further advice for a node that has no secret.
         permissive: lets nodes take part that do not prove who they are.
         list_fenced: like the other fields that are "" here, advice that ends a sentence.
     """
@@ -50,6 +51,7 @@ class Names:
     file_bytes: str = "file_bytes"
     election_timeout: str = "election_timeout"
     secret_file: str = "secret_file"
+    without_secret: str = ""
     needs_certificate: str = "cert_file"
     permissive: str = "not enforced"
     recover: str = "recover=True"

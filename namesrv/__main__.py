@@ -12,13 +12,14 @@ from ledgermq.process.reading import Reading
 from .app import NamesrvApp
 from .config import NamesrvConfig, read_config
 
-_HELP = """usage: mqnamesrv [-c <arg>] [-h] [-n <arg>] [-p] [-v]
+_HELP = """usage: mqnamesrv [-c <arg>] [-h] [-n <arg>] [-p] [-v] [--check-access]
  -c,--configFile <arg>      Name server config properties file
  -h,--help                  Print help
  -m,--printImportantConfig  Print important config items
  -n,--namesrvAddr <arg>     Accepted for compatibility; has no effect
  -p,--printConfigItem       Print all config items
  -v,--version               Print the version
+ --check-access             Exit with 1 unless there are accounts or a bindAddress
 
 Examples:
  mqnamesrv                                listen on port 9876

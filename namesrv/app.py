@@ -13,6 +13,7 @@ from ledgermq.base.net.tls.contexts import server_tls
 from ledgermq.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.security_files import SecurityFiles
 from ledgermq.remoting.server import RemotingServer
@@ -23,6 +24,7 @@ from .config import NamesrvConfig
 from .kv_config import KvConfig
 from .metrics import figures_of
 from .route_table import RouteTable
+from .signed_changes import SignedChanges
 from .state import NameServer
 
 log = logging.getLogger(__name__)
@@ -53,7 +55,10 @@ class NamesrvApp:
             KvConfig(path_of(config.kv_config_path), max_entries=config.max_kv_entries),
             now_ms,
         )
-        self.access = Access.read(config.file, enabled=config.acl_enable)
+        inner = config.inner_client_authentication_credentials
+        users = UserTable(inner=inner, accepted=config.inner_accepted_credentials)
+        self.access = Access.read(config.file, enabled=config.acl_enable, users=users)
+        guard = SignedChanges(self.server, self.access) if inner else self.access
         tls = server_tls(config.tls)
         files = SecurityFiles(self.access, tls)
         self.server.security_status = files.status
@@ -63,7 +68,7 @@ class NamesrvApp:
             registry, acl.RuleService(self.access, lambda: acl.Place("", "", self.address))
         )
         self._listener = RemotingServer(
-            self.access.guarded(registry),
+            guard.guarded(registry),
             host=self.host,
             on_close=self.server.connection_closed,
             idle_close_ms=(config.server_channel_max_idle_time_seconds or _NEVER_S) * 1000,
@@ -71,6 +76,7 @@ class NamesrvApp:
                 config.max_partial_request_bytes, config.max_unread_answer_bytes, budget.current()
             ),
             tls=tls,
+            refusal=config.refusal,
         )
         self._metrics = MetricsServer(self._figures, files.certificates)
         self._rules_timer: asyncio.TimerHandle | None = None
@@ -99,7 +105,7 @@ class NamesrvApp:
         if port := self.server.config.tools_listen_port:
             await self._open_tools_port(port)
         if port := self.server.config.metrics_prom_exporter_port:
-            await self._metrics.start(self.host, port)
+            await self._metrics.start(self.host, port, self.server.config.refusal)
         self._schedule_scan()
         self._read_rules()
         log.info("name server listens on %s", self.address)

@@ -9,9 +9,11 @@ from ledgermq.base.config import values as v
 from ledgermq.base.config.keys import key
 from ledgermq.base.config.paths import path_of
 from ledgermq.base.config.properties import COMMAND_LINE
+from ledgermq.base.net.addresses import is_loopback
 from ledgermq.base.override import override
 from ledgermq.process.configuration import OnePortConfig
 from ledgermq.process.reading import ConfigReader, Reading
+from ledgermq.process.user_keys import OPTIONAL_READERS, InnerKeys
 
 _POOLS = "one event loop serves every request"
 _JAVA_IO = "asyncio manages the sockets"
@@ -45,11 +47,12 @@ INERT: dict[str, str] = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class NamesrvConfig(OnePortConfig):
+class NamesrvConfig(InnerKeys, OnePortConfig):
     """All keys that have an effect; docs/config.md is generated from this class."""
 
     PROGRAM = "mqnamesrv"
     INERT = INERT
+    MAY_BE_EMPTY = OPTIONAL_READERS
 
     listen_port: int = key(
         "listenPort", v.exactly(0, 65535), 9876, "TCP port; 0 means any free port", important=True,
@@ -144,6 +147,18 @@ class NamesrvConfig(OnePortConfig):
     @override
     def port(self) -> int:
         return self.listen_port
+
+    @property
+    @override
+    def has_accounts(self) -> bool:
+        return self.acl_enable or self.inner_client_authentication_credentials is not None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a stranger on another machine can change routes."""
+        tls = self.tls["tls.server.mode"], self.tls["tls.server.need.client.auth"]
+        is_reached = bool(self.bind_address) and not is_loopback(self.bind_address)
+        return is_reached and not self.has_accounts and tls != ("enforcing", "require")
 
     @property
     def how_to_change(self) -> str:

@@ -56,7 +56,7 @@ class SharedSocket(Holder):
         super().__init__(on_problem)
         host, port = config.group_place
         self._family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        self._host = config.bind_address
+        self._host = config.host
         if self._host in EVERY_ADDRESS:
             self._host = EVERY_ADDRESS[self._family == socket.AF_INET6]
         # Java clients up to 4.4 send to the port - 2.

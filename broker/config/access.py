@@ -1,17 +1,19 @@
 """The access control that a broker's configuration asks for."""
 
 import logging
+from pathlib import Path
 
+from ledgermq.base.confidential import Confidential
 from ledgermq.base.errors import CallerError, PeerError
+from ledgermq.base.private_files import GROUP_AND_OTHERS, close, close_folder
+from ledgermq.process.user_keys import INNER_KEY
 from ledgermq.remoting.acl.access import Access, secret_warning
+from ledgermq.remoting.acl.rule_files import FILE
 from ledgermq.remoting.acl.users import User, user_of
 
 from .fields import BrokerConfig
 
 log = logging.getLogger(__name__)
-
-_INNER_KEY = "innerClientAuthenticationCredentials"
-_FOR_OTHERS = 0o077
 
 
 def read_access(config: BrokerConfig) -> Access:
@@ -25,7 +27,7 @@ def read_access(config: BrokerConfig) -> Access:
     inner, first = users.inner, config.init_authentication_user
     if inner and first and inner.access_key == first.access_key and inner != first:
         raise CallerError(
-            f"initAuthenticationUser and {_INNER_KEY} give {inner.access_key} two different"
+            f"initAuthenticationUser and {INNER_KEY} give {inner.access_key} two different"
             " passwords. Use one password, or two names"
         )
     can_sign = inner or (config.acl_enable and access.rules.node)
@@ -33,7 +35,7 @@ def read_access(config: BrokerConfig) -> Access:
         raise CallerError(
             "authenticationEnabled=true needs credentials with which the brokers named"
             f" {config.broker_name} sign their requests to each other. Write the same line for all"
-            f' of them: {_INNER_KEY}={{"accessKey":"NAME","secretKey":"SECRET"}}'
+            f' of them: {INNER_KEY}={{"accessKey":"NAME","secretKey":"SECRET"}}'
         )
     if config.migrate_auth_from_v1_enabled and access.files is None:
         log.warning("migrateAuthFromV1Enabled=true, but there is no usable plain_acl.yml")
@@ -55,11 +57,32 @@ def initial_users(config: BrokerConfig, access: Access) -> list[User]:
     return users
 
 
+def secret_files(config: BrokerConfig, access: Access) -> list[Path]:
+    """Return the files of a broker's configuration that have secrets."""
+    has_secret = any(isinstance(value, Confidential) for value in vars(config).values())
+    files = (
+        config.file if has_secret else None,
+        config.peer_secret_file,
+        access.files.folder / FILE if access.files and access.checks_files else None,
+        *(config.tls.path(f"tls.{side}.keyPath") for side in ("server", "client")),
+    )
+    return list(dict.fromkeys(filter(None, files)))
+
+
+def close_store(config: BrokerConfig) -> None:
+    """Keep the other users of the machine out of the store, also of its parts elsewhere."""
+    root = config.store_path_root_dir
+    data = config.dledger_data_dir if config.in_group else config.commit_log_dir
+    parts = [data, config.consume_queue_dir, config.index_dir]
+    if close_folder(root):
+        parts = [part for part in parts if not part.is_relative_to(root)]
+    else:
+        parts += [root / "config", *([config.dledger_dir] if config.in_group else [])]
+    for part in parts:
+        close_folder(part)
+
+
 def protect_passwords(config: BrokerConfig) -> None:
     """Let only the owner open the log and the snapshots of a group's node: they have passwords."""
     for folder in (config.dledger_dir, config.dledger_data_dir) if config.in_group else ():
-        try:
-            if folder.exists() and (mode := folder.stat().st_mode) & _FOR_OTHERS:
-                folder.chmod(mode & ~_FOR_OTHERS)
-        except OSError as e:
-            log.warning("others may read the passwords in %s: %s. Run chmod 700 on it", folder, e)
+        close(folder, GROUP_AND_OTHERS)

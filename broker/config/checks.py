@@ -315,7 +315,7 @@ def _archive_warnings(config: BrokerConfig, place: Place) -> list[str]:
 
 def listeners(config: BrokerConfig) -> dict[str, Address]:
     """The ports that this broker opens: what sets the port -> host and port."""
-    host, port = config.bind_address, config.listen_port
+    host, port = config.host, config.listen_port
     found = {"listenPort": (host, port), "listenPort - 2 (VIP)": (host, port - 2)}
     if config.in_group and config.dleger_self_id in config.dleger_peers:
         found["dLegerSelfId in dLegerPeers"] = config.raft_bind_address, config.raft_address[1]
@@ -352,7 +352,7 @@ def _other_ports(config: BrokerConfig, place: Place) -> list[tuple[str, str, int
         found = [("of haListenPort", place("ha_listen_port"), config.ha_listen_port)]
     for server in config.namesrv_addr:
         address = split_address(server)
-        own = {"localhost", "127.0.0.1", "::1", config.broker_ip1, config.bind_address}
+        own = {"localhost", "127.0.0.1", "::1", config.broker_ip1, config.host}
         if address and address[0] in own:
             found.append((f"of the name server {server}", place("namesrv_addr"), address[1]))
     return found
@@ -387,7 +387,7 @@ def _combination_warnings(config: BrokerConfig, place: Place) -> list[str]:
 
 def _open_ports(config: BrokerConfig, place: Place) -> list[str]:
     """Warnings about ports that stay open to strangers although accounts keep them out."""
-    if not (config.acl_enable or config.authentication_enabled):
+    if not config.has_accounts:
         return []
     where = place(config.access_field)
     switch = "authenticationEnabled" if config.authentication_enabled else "aclEnable"
@@ -396,15 +396,15 @@ def _open_ports(config: BrokerConfig, place: Place) -> list[str]:
         key, host, port = "dLegerPeers", config.raft_bind_address, config.raft_address[1]
         harm = "read and change the log"
     else:
-        key, host, port = "haListenPort", config.bind_address, config.ha_port
+        key, host, port = "haListenPort", config.host, config.ha_port
         harm = "copy all messages"
     if not (config.is_slave or is_loopback(host) or _peers_prove_themselves(config)):
         warnings.append(
             f"{where}: {switch}=true does not protect port {port} ({key}): any host that"
-            f" reaches it can {harm}. Set peerSecretFile on all brokers named {config.broker_name}"
-            " (docs/security.md), or let only them reach the port"
+            f" reaches it can {harm}. Remove peerAuthMode=permissive when it is not needed, or"
+            f" let only the brokers named {config.broker_name} reach the port"
         )
-    host = config.metrics_prom_exporter_host or config.bind_address
+    host = config.metrics_prom_exporter_host or config.host
     if config.metrics_exporter_type == "PROM" and not is_loopback(host):
         warnings.append(
             f"{where}: {open_to_all(config.metrics_prom_exporter_port)}, or set"
@@ -419,5 +419,4 @@ def _peers_prove_themselves(config: BrokerConfig) -> bool:
         "enforcing",
         "require",
     )
-    has_proof = config.peer_secret_file is not None or config.peer_needs_certificate
-    return need_certificates or (has_proof and config.peer_auth_mode == "enforcing")
+    return need_certificates or config.peer_auth_mode == "enforcing"

@@ -11,6 +11,7 @@ from ledgermq.base.config.properties import DEFAULT, NO_EFFECT
 from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.loopback_hosts import host_to_dial
+from ledgermq.base.net.own_machine import ips_of
 from ledgermq.base.override import override
 from ledgermq.process.configuration import ServerConfig
 from ledgermq.process.restrictions import RESTRICTIONS
@@ -68,6 +69,11 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
         return self.fetches_name_servers and bool(self.address_server_url) and not self.namesrv_addr
 
     @property
+    @override
+    def has_accounts(self) -> bool:
+        return self.acl_enable or self.authentication_enabled
+
+    @property
     def access_field(self) -> str:
         """The field that messages about access control point to."""
         has_users = self.authentication_enabled or self.authorization_enabled
@@ -99,11 +105,18 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
         """Host and port on which this node listens for its peers."""
         return self.dleger_peers[self.dleger_self_id]
 
-    @property
+    @cached_property
     def raft_bind_address(self) -> str:
-        """Where this node listens for its peers: everywhere, unless all are on its machine."""
-        hosts = [host_to_dial(*peer) for peer in self.dleger_peers.values()]
-        return self.raft_address[0] if all(map(is_loopback, hosts)) else EVERY_ADDRESS[0]
+        """Where this node listens for its peers.
+
+        That is everywhere, unless all are on its machine, or they know it by its bindAddress.
+        """
+        own = self.raft_address[0]
+        if all(is_loopback(host_to_dial(*peer)) for peer in self.dleger_peers.values()):
+            return own
+        may_be_own = not (self.host in EVERY_ADDRESS or is_loopback(self.host))
+        is_own = may_be_own and (own == self.host or ips_of(own) & ips_of(self.host))
+        return self.host if is_own else EVERY_ADDRESS[0]
 
     @property
     def address(self) -> str:

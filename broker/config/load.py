@@ -110,7 +110,7 @@ def _is_group(entries: list[Setting]) -> bool:
 
 def _bound_address(config: BrokerConfig) -> str:
     """The one address that the broker listens on; "" when it listens on all."""
-    return "" if config.bind_address in EVERY_ADDRESS else config.bind_address
+    return "" if config.host in EVERY_ADDRESS else config.host
 
 
 def _with_computed_defaults(config: BrokerConfig, local_ip: Callable[[], str]) -> BrokerConfig:

@@ -8,17 +8,22 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
+from urllib.parse import urlsplit
 
 from ledgermq.base.config import store_folders
 from ledgermq.base.config.keys import keys_of
 from ledgermq.base.errors import CallerError
+from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.listening import is_closing, port_trouble
+from ledgermq.base.net.own_machine import HOW_TO_OPEN, ips_of, is_own_ip
 from ledgermq.base.net.tls.certificates import warn_of_end
+from ledgermq.base.private_files import is_readable_by_others
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.process.port_users import users_of
 from ledgermq.process.reading import NOT_SET, Place
+from ledgermq.remoting.acl.access import Access
 
-from .access import read_access
+from .access import read_access, secret_files
 from .checks import listeners
 from .fields import BrokerConfig
 from .peer_security import peer_security
@@ -39,6 +44,9 @@ class Machine(Protocol):
     def has_address(self, host: str) -> bool:
         """Whether a host name or an IP address belongs to the machine."""
 
+    def is_elsewhere(self, host: str) -> bool:
+        """Whether a host name or an IP address leads to another machine."""
+
     def port_trouble(self, host: str, port: int) -> str:
         """Why no process can listen there now, "" when one can."""
 
@@ -56,6 +64,10 @@ class ThisMachine:
         except OSError:
             return False
         return any(_can_bind(family, address) for family, _, _, _, address in found)
+
+    def is_elsewhere(self, host: str) -> bool:
+        """An unknown name leads nowhere."""
+        return not all(map(is_own_ip, ips_of(host)))
 
     def port_trouble(self, host: str, port: int) -> str:
         """The system's error; "" if only ended connections hold the port: a start waits then."""
@@ -110,25 +122,47 @@ def check_machine(config: BrokerConfig, place: Place, machine: Machine) -> Findi
     _check_other_stores(config, place, machine, found)
     _check_kind_of_store(config, place, found)
     _check_former_store(config, place, found)
-    _check_security(config, found)
-    _check_access(config, place, found)
+    _check_security(config, place, found)
+    found.problems.extend(filter(None, [why_closed(config, place, machine)]))
     return found
 
 
-def _check_security(config: BrokerConfig, found: Findings) -> None:
+def why_closed(config: BrokerConfig, place: Place, machine: Machine) -> str:
+    """Return why a broker that would refuse the machines in its own file does not start, or ""."""
+    if config.serves_others:
+        return ""
+    address_server = urlsplit(config.address_server_url).hostname
+    named = {
+        "dleger_peers": [host for host, _ in config.dleger_peers.values() if config.in_group],
+        "namesrv_addr": [found[0] for found in map(split_address, config.namesrv_addr) if found],
+        "address_server_url": [address_server or ""] if config.uses_address_server else [],
+    }
+    for name, hosts in named.items():
+        if host := next(filter(machine.is_elsewhere, hosts), None):
+            return (
+                f"{place(name)}: {_KEYS[name].name} names {host}, another machine, but this broker"
+                f" would serve only its own. {HOW_TO_OPEN}"
+            )
+    return ""
+
+
+def _check_security(config: BrokerConfig, place: Place, found: Findings) -> None:
     try:
-        peer_security(config)
+        access = read_access(config)
+    except CallerError as e:
+        found.problems.append(f"{place(config.access_field)}: {e}")
+        access = Access()
+    try:
+        peer_security(config, access)
     except CallerError as e:
         found.problems.append(str(e))
     files = {config.tls.path(f"tls.{side}.certPath") for side in ("server", "client")}
     found.warnings.extend(filter(None, (warn_of_end(file) for file in files if file)))
-
-
-def _check_access(config: BrokerConfig, place: Place, found: Findings) -> None:
-    try:
-        read_access(config)
-    except CallerError as e:
-        found.problems.append(f"{place(config.access_field)}: {e}")
+    found.warnings.extend(
+        f"{file} has secrets, and every user of this machine can read it. Run chmod o= on it"
+        for file in secret_files(config, access)
+        if is_readable_by_others(file)
+    )
 
 
 def check_in_use(config: BrokerConfig, place: Place, machine: Machine) -> Findings:
@@ -165,7 +199,7 @@ def check_in_use(config: BrokerConfig, place: Place, machine: Machine) -> Findin
 
 def _free_listen_port(config: BrokerConfig, machine: Machine) -> int:
     """A port that is free, as its neighbours are; the configured one if there is none."""
-    host, port = config.bind_address, config.listen_port
+    host, port = config.host, config.listen_port
     return next(
         (
             other
@@ -264,9 +298,9 @@ def _check_markers(config: BrokerConfig, place: Place, found: Findings) -> None:
 
 
 def _check_addresses(config: BrokerConfig, place: Place, machine: Machine, found: Findings) -> None:
-    if not machine.has_address(config.bind_address):
+    if not machine.has_address(config.host):
         found.problems.append(
-            f"{place('bind_address')}: bindAddress is {config.bind_address}, no address of this"
+            f"{place('bind_address')}: bindAddress is {config.host}, no address of this"
             " machine, so the broker cannot listen there. Write one that ip addr shows, or 0.0.0.0"
             " for all"
         )

@@ -30,7 +30,8 @@ class SecurityKeys(UserKeys):
     peer_secret_file: Path | None = key(
         "peerSecretFile", path_of, None,
         "File with a secret that all nodes of a group, or a master and its slaves, must know; at"
-        " least 32 characters", ours=True,
+        " least 32 characters. Without it, brokers with accounts derive one from their keys",
+        ours=True,
     )  # fmt: skip
     peer_needs_certificate: bool = key(
         "peerNeedsCertificate", v.boolean, False,
@@ -40,7 +41,8 @@ class SecurityKeys(UserKeys):
     peer_auth_mode: str = key(
         "peerAuthMode", v.choice("permissive", "enforcing"), "enforcing",
         "enforcing: nodes without the secret or certificate are rejected. permissive: they are"
-        " logged, while the nodes of a running group get theirs one by one", ours=True,
+        " logged, as for Java's slaves, a rollback, or a group that gets a file node by node",
+        ours=True,
     )  # fmt: skip
     proxy_protocol_trusted_addresses: str = key(
         "proxyProtocolTrustedAddresses", v.checked(read_balancers), NO_BALANCERS,

@@ -49,12 +49,6 @@ class ServiceKeys:
         default="bindAddress, else the address from which this machine reaches its name servers"
         " and peers; it is looked up again", important=True,
     )  # fmt: skip
-    bind_address: str = key(
-        "bindAddress", v.own_host, "0.0.0.0",
-        "Address of this machine on which the broker listens for clients; 0.0.0.0 for all, IPv6"
-        " included. It listens for its dLegerPeers on all, unless they are all on this machine",
-        important=True,
-    )  # fmt: skip
     listen_port: int = key(
         "listenPort", v.exactly(3, 65535), 10911,
         "Port for clients; the broker also opens listenPort - 2, the VIP channel of old clients",

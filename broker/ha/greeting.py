@@ -56,5 +56,5 @@ async def _words(reader: asyncio.StreamReader) -> list[str]:
     except ValueError as e:  # too long a line, or not ASCII
         raise ReplicationError("its proof cannot be read") from e
     if not words:
-        raise ReplicationError("it sends no proof that it knows the secret (peerSecretFile)")
+        raise ReplicationError("it sends no proof that it knows the secret")
     return words

@@ -114,21 +114,20 @@ class SlaveServer:
             StrangerError: it does not prove who it is.
         """
         security = self._security
-        if security.server and (reason := security.server.refusal(writer.transport)):
-            raise StrangerError(reason)
+        security.check_connection(writer.transport, BROKER_NAMES)
         async with asyncio.timeout(SILENCE_S):
             first = await reader.readexactly(POSITION_BYTES)
-            problem = no_secret(BROKER_NAMES) if security.secret else ""
+            problem = no_secret(security.names) if security.secret else ""
             if security.secret and first == GREETING:
                 is_proven = await greet_slave(reader, writer, security.secret)
-                problem = "" if is_proven else other_secret(BROKER_NAMES)
+                problem = "" if is_proven else other_secret(security.names)
                 first = await reader.readexactly(POSITION_BYTES)
         host = writer.get_extra_info("peername")[0]
         encrypted = writer.get_extra_info("ssl_object")
         if security.needs_certificate and not names_host(encrypted, host):
-            problem = f"it has no certificate for its address {host} (peerNeedsCertificate)"
-        if problem:
-            security.object_to("a slave", problem)
+            lacks = f"it has no certificate for its address {host} (peerNeedsCertificate)"
+            security.object_to("a slave", lacks)
+        security.check_proof("a slave", problem)
         return decode_position(first)
 
     def _note(self, slave: str, held: int) -> None:

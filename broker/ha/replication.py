@@ -4,7 +4,6 @@ from collections.abc import Callable
 
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.closing import close_all
 from ledgermq.broker.registration import Registrar
@@ -12,6 +11,7 @@ from ledgermq.broker.services import BrokerService
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.state.offset_keys import from_table, nested
+from ledgermq.dledger.rpc.security import PeerSecurity
 from ledgermq.remoting.bodies.replication import (
     MasterConnection,
     ReplicationInfo,
@@ -34,6 +34,7 @@ class Replication(BrokerService):
         engine: StandaloneEngine,
         registrar: Registrar,
         on_failure: Callable[[Exception], None],
+        security: PeerSecurity,
         sign: Sign | None = None,
     ) -> None:
         """`on_failure` stops the broker; `sign` signs a slave's requests to its master."""
@@ -41,7 +42,7 @@ class Replication(BrokerService):
         self._engine = engine
         self._registrar = registrar
         self._on_failure = on_failure
-        self._security = peer_security(config)
+        self._security = security
         self._sign = sign
         self.server: SlaveServer | None = None
         self.follower: Follower | None = None
@@ -70,9 +71,7 @@ class Replication(BrokerService):
         node = self._engine.node
         if not isinstance(node, SlaveNode):
             config = self._config
-            self.server = SlaveServer(
-                self._engine, config.bind_address, config.ha_port, self._security
-            )
+            self.server = SlaveServer(self._engine, config.host, config.ha_port, self._security)
             await self.server.start()
             return
         tables = TablesCopier(
@@ -96,7 +95,8 @@ class Replication(BrokerService):
     @override
     def status(self) -> dict[str, str]:
         """What slaves must know before they connect, for the broker's runtime information."""
-        return {PEER_SECRET: self._config.peer_auth_mode} if self._security.secret else {}
+        mode = "enforcing" if self._security.demands_secret else "permissive"
+        return {PEER_SECRET: mode} if self._security.secret else {}
 
     def info(self) -> ReplicationInfo:
         """The slaves that are connected or, at a slave, its master."""

@@ -12,7 +12,6 @@ from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.dial import dial
 from ledgermq.base.tasks import cancel_all
-from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.log.record_head import START
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.rpc.security import PeerSecurity, no_secret, other_secret
@@ -185,12 +184,17 @@ class Follower:
         secret = self._security.secret
         if secret is None:
             if master_mode == "enforcing":
-                raise ReplicationError("it demands a secret. Set peerSecretFile at this slave")
+                raise ReplicationError(
+                    "it demands a secret. Give this slave its keys or peerSecretFile"
+                )
             return
-        if master_mode is None:
-            self._security.object_to("the master", no_secret(BROKER_NAMES))
-        elif not await greet_master(reader, writer, secret):
-            self._security.object_to("the master", other_secret(BROKER_NAMES))
+        security, problem = self._security, no_secret(self._security.names)
+        if master_mode is not None:
+            is_proven = await greet_master(reader, writer, secret)
+            problem = "" if is_proven else other_secret(security.names)
+        security.check_proof("the master", problem)
+        if security.rollout:
+            security.rollout.complete_if_proven(["the master"])
 
     async def _copy(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, incoming: IncomingLog

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.base.flush import flush_to_disk
-from ledgermq.broker.config.access import protect_passwords
+from ledgermq.base.private_files import GROUP_AND_OTHERS, OTHERS, close
+from ledgermq.broker.config.access import close_store, protect_passwords
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.lost_log import mark_as_restored
@@ -80,9 +81,9 @@ def back_up(
     try:
         with translated_errors(part, "write"):
             ensure_folder(_DISK, part)
-            is_private = not log.stat().st_mode & stat.S_IXOTH
-            if is_private or config.inner_client_authentication_credentials:
-                part.chmod(0o700)  # the log and the snapshots contain passwords
+            has_passwords = config.has_accounts or config.inner_client_authentication_credentials
+            is_private = has_passwords or not log.stat().st_mode & stat.S_IXGRP
+            close(part, GROUP_AND_OTHERS if is_private else OTHERS)
             # The newest log file comes last, so that the log reaches as far as the small files say.
             _copy_log(_log_files(log)[:-1], part / log_name, report)
             for name, path in places.items():
@@ -134,6 +135,7 @@ def restore(
     _refuse_misfit(config, backup, backup / log_name)
     if (root / "lock").exists() or _log_files(log):
         raise CallerError(f"{root} has a store. Stop its broker and move the folder away")
+    close_store(config)
     with translated_errors(root, "write"), _locked(root):
         if other_members:
             begin_restore(root, _DISK)

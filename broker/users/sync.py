@@ -25,7 +25,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.services import BrokerService, Job
 from ledgermq.broker.state.user_records import UserRecord
 from ledgermq.remoting.acl.access import Access
-from ledgermq.remoting.acl.credentials import ACCESS_KEY, hmac_key
+from ledgermq.remoting.acl.credentials import hmac_key
 from ledgermq.remoting.acl.users import invalid
 from ledgermq.remoting.bodies.registration import retired_topic
 from ledgermq.remoting.bodies.route import USERS_PROBLEM
@@ -226,10 +226,9 @@ class UserSync(BrokerService):
 
     def serve(self, command: RemotingCommand) -> RemotingCommand:
         """Respond to another broker with the next changes, passwords included."""
-        account = self._access.find(command.ext.get(ACCESS_KEY, ""))
-        if account is None or not self._access.is_signed_by_super(command):
+        if (keys := self._access.super_signer(command)) is None:
             raise invalid("no Super user of this broker has signed the request")
-        secret, own = account.credentials.secret_key, self._config
+        secret, own = keys.secret_key, self._config
         addresses = filter(None, (own.address, own.group_address))
         if not any(_is_proved(command, secret, address.encode()) for address in addresses):
             raise invalid(f"the request was not made for {own.address}")

@@ -39,7 +39,10 @@ RUN useradd --uid 3000 --no-create-home rocketmq \
     && chmod +x mq* \
     && mkdir ../store ../namesrv ../logs ../run \
     && chown -R 3000:0 "$HOME" \
-    && chmod -R g=u "$HOME"
+    && chmod -R g=u "$HOME" \
+    && chmod o= ../store
+# A published port comes from another address than the container's. Publish it only where strangers cannot reach it.
+ENV BIND_ADDRESS=0.0.0.0
 # A number, because Kubernetes cannot check runAsNonRoot for a name.
 USER 3000
 VOLUME /home/rocketmq/store

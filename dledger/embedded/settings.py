@@ -4,6 +4,7 @@ import re
 import socket
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from os import PathLike, fspath
 from os.path import isfile
 from pathlib import Path
@@ -14,7 +15,7 @@ from ledgermq.base.net.addresses import checked_address, is_host, is_ip, is_loop
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.tls.contexts import client_tls, server_tls
 from ledgermq.base.net.tls.settings import TlsSettings
-from ledgermq.base.net.tls.shared_secret import SharedSecret
+from ledgermq.base.net.tls.shared_secret import SharedSecret, read_secrets
 from ledgermq.dledger.config import ServerConfig
 from ledgermq.dledger.disk import Disk, ensure_folder
 from ledgermq.dledger.host import Host
@@ -85,7 +86,11 @@ def peer_security(secret_file: str | PathLike[str] | None, tls: Tls | None) -> P
             " nodes: openssl rand -hex 32 >peer.secret"
         )
     try:
-        secret = None if secret_file is None else SharedSecret(Path(secret_file).absolute())
+        secret = (
+            None
+            if secret_file is None
+            else SharedSecret(partial(read_secrets, Path(secret_file).absolute()))
+        )
         if tls is None:
             return PeerSecurity(secret=secret)
         files = {"certPath": tls.cert_file, "keyPath": tls.key_file, "trustCertPath": tls.ca_file}

@@ -178,13 +178,12 @@ class LinkServer:
         self, wire: Wire, hello: Hello, problem: Callable[[Names], str] | None
     ) -> Refusal | None:
         """Return why a node is refused, or None; StrangerError if it has not proved who it is."""
-        server = self._security.server
         # A `Node` can reach a broker by mistake.
         names = NODE_NAMES if hello.group == NODE_GROUP else self._security.names
-        if server and wire.transport and (reason := server.refusal(wire.transport, names.tls)):
-            raise StrangerError(reason)
-        if problem:
-            self._security.object_to(hello.sender, problem(names))
+        if wire.transport:
+            self._security.check_connection(wire.transport, names)
+        if self._security.secret:
+            self._security.check_proof(hello.sender, problem(names) if problem else "")
         return self._check(hello, wire)
 
     def _log_problem(self, wire: Wire, problem: str) -> None:

@@ -6,6 +6,7 @@ node; then comes WELCOME or REFUSE as without a secret. A proof covers the whole
 nonces, so that nobody can use it again. Nodes of releases without secrets ignore the nonce.
 """
 
+import asyncio
 import logging
 import secrets
 import ssl
@@ -14,6 +15,7 @@ from ipaddress import ip_address
 from typing import Any, Final, Literal, cast
 
 from ledgermq.base.errors import FrameError
+from ledgermq.base.net.own_machine import Refusal, refuses_none
 from ledgermq.base.net.tls.contexts import ClientTls, ServerTls
 from ledgermq.base.net.tls.shared_secret import SharedSecret
 from ledgermq.dledger.names import NODE_NAMES, Names
@@ -21,6 +23,7 @@ from ledgermq.dledger.names import NODE_NAMES, Names
 from . import codec
 from .codec import Frame, Hello, Kind
 from .greetings import with_nonce
+from .rollout import Rollout
 
 log = logging.getLogger(__name__)
 
@@ -29,12 +32,14 @@ _NONCE_BYTES: Final = 16
 
 def no_secret(names: Names) -> str:
     """Return the objection to a node without a secret."""
-    return f"it does not know the group's secret. Set {names.secret_file} there"
+    return (
+        f"it does not know the group's secret. Set {names.secret_file} there{names.without_secret}"
+    )
 
 
 def other_secret(names: Names) -> str:
     """Return the objection to a node with another secret."""
-    return f"it has another secret. Make the files of {names.secret_file} equal"
+    return f"it has another secret. Make {names.secret_file} equal on both nodes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +53,8 @@ class PeerSecurity:
         needs_certificate: they need a certificate that names their host in the list of members.
         is_enforced: others are refused. Otherwise they are only logged, while a running group is
             being changed node by node.
+        rollout: until it is complete, nodes without the secret are only logged too.
+        refusal: decides by the addresses of a connection.
     """
 
     server: ServerTls | None = None
@@ -55,7 +62,29 @@ class PeerSecurity:
     secret: SharedSecret | None = None
     needs_certificate: bool = False
     is_enforced: bool = True
+    rollout: Rollout | None = None
+    refusal: Refusal = refuses_none
     names: Names = field(default=NODE_NAMES, compare=False, repr=False)
+
+    @property
+    def demands_secret(self) -> bool:
+        """Whether a node that does not prove the secret is refused now."""
+        return self.is_enforced and (self.rollout is None or self.rollout.is_complete)
+
+    def check_connection(self, transport: asyncio.BaseTransport, names: Names) -> None:
+        """Raise StrangerError if an accepted connection is refused for its address or its TLS."""
+        tls = self.server
+        if reason := self.refusal(transport) or (tls and tls.refusal(transport, names.tls)):
+            raise StrangerError(reason)
+
+    def check_proof(self, node: str, problem: str) -> None:
+        """Like `object_to`, for the result of each exchange of proofs; "" is a valid proof."""
+        if self.rollout is not None and not self.rollout.is_complete:
+            self.rollout.note(node, is_proven=not problem)
+            if problem:
+                log.warning("%s takes part although it has not proved the secret yet", node)
+        elif problem:
+            self.object_to(node, problem)
 
     def object_to(self, node: str, problem: str) -> None:
         """Refuse a node that does not prove who it is, or log it.

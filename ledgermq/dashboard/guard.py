@@ -2,7 +2,8 @@
 
 Without users, only programs on this machine can reach the port. A web site in the same browser is
 one of them. So each form needs a token, which such a site cannot read, and requests with any other
-host name than this machine's are refused.
+host name than this machine's are refused. A dashboard with keys must not lend them to the other
+users of the machine, so it also demands the *pass* in the address that it prints.
 """
 
 import asyncio
@@ -15,11 +16,13 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from .render import Look, Renderer
+from .routes import PAGES
 from .users import OPERATE, Users
 
 log = logging.getLogger("ledgermq.dashboard.actions")
 
 _COOKIE = "ledgermq_session"
+_PASS = "token"
 _SESSION_S = 12 * 3600
 _OPEN_PATHS = ("/login", "/static/")
 _FOR_ALL = frozenset({"/login", "/logout"})
@@ -67,9 +70,17 @@ class Guard:
         host: the address that the dashboard listens on.
         users: see `Settings`.
         renderer: makes the page with the login.
+        has_keys: the dashboard signs its requests to the cluster.
+
+    Attributes:
+        query: the end of the first address that a browser opens; it may be empty.
     """
 
-    def __init__(self, host: str, users: Users | None, renderer: Renderer) -> None:
+    def __init__(
+        self, host: str, users: Users | None, renderer: Renderer, *, has_keys: bool
+    ) -> None:
+        self._pass = secrets.token_urlsafe() if has_keys and users is None else ""
+        self.query = f"?{_PASS}={self._pass}" if self._pass else ""
         self._hosts = _LOCAL_NAMES | {host}
         self._users = users
         self._renderer = renderer
@@ -110,6 +121,8 @@ class Guard:
         """Return the answer instead of the page or the action; None if it may be used."""
         if self._users is None and request.url.host not in self._hosts:
             return web.Response(status=403, text="Open http://127.0.0.1 instead of another name.")
+        if self._pass and (answer := self._without_pass(request)) is not None:
+            return answer
         if not self.is_known(request) and not request.path.startswith(_OPEN_PATHS):
             return web.Response(status=303, headers={"Location": "/login"})
         if request.method in {"GET", "HEAD"}:
@@ -120,6 +133,23 @@ class Guard:
         if request.path not in _FOR_ALL and not self.user(request).operates:
             return web.Response(status=403, text="You may look, and not change anything.")
         return None
+
+    def _without_pass(self, request: web.Request) -> web.Response | None:
+        """Move the pass from the address into a cookie; return None if that has it already."""
+        # Browsers do not keep the cookies of two ports apart.
+        cookie = f"ledgermq_pass_{request.url.port}"
+        if _equal(request.query.get(_PASS, ""), self._pass):
+            page = request.path if request.path in PAGES else "/"
+            answer = web.Response(status=303, headers={"Location": page})
+            answer.set_cookie(cookie, self._pass, httponly=True, samesite="Lax")
+            return answer
+        if _equal(request.cookies.get(cookie, ""), self._pass):
+            return None
+        text = (
+            "This dashboard has keys for its cluster. Open the address with ?token= that it printed"
+            " at its start, or give it a login with --users."
+        )
+        return web.Response(status=403, text=text)
 
     def _login(self, request: web.Request) -> _Login | None:
         login = self._logins.get(request.cookies.get(_COOKIE, ""))

@@ -3,13 +3,15 @@
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from difflib import get_close_matches
+from functools import cached_property
 from pathlib import Path
 from typing import ClassVar
 
 from ledgermq.base.config import values as v
 from ledgermq.base.config.keys import fields_of, key, keys_of
 from ledgermq.base.config.properties import DEFAULT, with_source
-from ledgermq.base.net.addresses import without_brackets
+from ledgermq.base.net.listening import EVERY_ADDRESS
+from ledgermq.base.net.own_machine import OwnMachine, Refusal, refuses_none
 from ledgermq.base.net.tls import settings as tls_settings
 
 from .restrictions import RESTRICTIONS
@@ -33,10 +35,37 @@ class ServerConfig:
     INERT: ClassVar[Collection[str]]
     MAY_BE_EMPTY: ClassVar[Collection[v.Reader]] = ()
 
+    bind_address: str = key(
+        "bindAddress", v.own_host, "",
+        "Address of this machine to listen on; 0.0.0.0 for all, IPv6 included. Without this key and"
+        " without accounts, the server serves only its own machine; see security.md",
+        default="`BIND_ADDRESS`, else none", important=True,
+    )  # fmt: skip
+
     tls: tls_settings.TlsSettings = field(default_factory=tls_settings.TlsSettings, repr=False)
     file: Path | None = field(default=None, compare=False, repr=False)
     sources: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
     changes: int = field(default=0, compare=False, repr=False)
+
+    @property
+    def host(self) -> str:
+        """The address to listen on, without brackets."""
+        return self.bind_address or EVERY_ADDRESS[0]
+
+    @property
+    def has_accounts(self) -> bool:
+        """Whether a stranger can read no message and change nothing."""
+        raise NotImplementedError
+
+    @property
+    def serves_others(self) -> bool:
+        """Whether other machines are served."""
+        return self.has_accounts or bool(self.bind_address)
+
+    @cached_property
+    def refusal(self) -> Refusal:
+        """Decides for each connection to a port of this server."""
+        return refuses_none if self.serves_others else OwnMachine(self.PROGRAM)
 
     def change(self, values: Mapping[str, object], place: str) -> None:
         """Change live keys, by field name, while the server runs; see `Key.live`."""
@@ -88,10 +117,6 @@ def closest_key(name: str, known: Iterable[str]) -> str | None:
 class OnePortConfig(ServerConfig):
     """The keys that a name server and a gRPC endpoint share: both serve clients on one port."""
 
-    bind_address: str = key(
-        "bindAddress", v.text, "0.0.0.0",
-        "Address to listen on; 0.0.0.0 means every address, IPv6 included", important=True,
-    )  # fmt: skip
     acl_enable: bool = key(
         "aclEnable", v.boolean, False,
         "Serve only the accounts and addresses of plain_acl.yml, which is in $ROCKETMQ_HOME/conf or"
@@ -106,8 +131,3 @@ class OnePortConfig(ServerConfig):
     def port(self) -> int:
         """The port to listen on."""
         raise NotImplementedError
-
-    @property
-    def host(self) -> str:
-        """The address to listen on, without brackets."""
-        return without_brackets(self.bind_address)

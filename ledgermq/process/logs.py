@@ -5,8 +5,11 @@ import logging.handlers
 import os
 import time
 from contextlib import suppress
+from io import TextIOWrapper
 from pathlib import Path
 from types import TracebackType
+
+from ledgermq.base.private_files import OTHERS
 
 from .printable import printable
 
@@ -82,6 +85,16 @@ class LogFile(logging.handlers.RotatingFileHandler):
         )
         # Time at which each warning and error of the last minute was written, the oldest first.
         self._written_s: dict[str, float] = {}
+
+    def _open(self) -> TextIOWrapper:
+        """Close each file to other users, and not the folder, which may be /var/log."""
+        stream = super()._open()
+        path = Path(self.baseFilename)
+        for file in (path, *path.parent.glob(f"{path.name}.*")):
+            if file.is_file() and not file.is_symlink():
+                with suppress(OSError):  # a warning would come back to this handler
+                    file.chmod(file.stat().st_mode & ~OTHERS)
+        return stream
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write the record, unless it repeats one of the last minute."""

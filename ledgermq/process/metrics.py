@@ -18,6 +18,7 @@ from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError, short_name
 from ledgermq.base.latency import Histogram
 from ledgermq.base.net.listening import Listener, listen, stop_listening
+from ledgermq.base.net.own_machine import Refusal, refuses_none
 from ledgermq.base.net.tls.certificates import Certificate
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.base.tasks import cancel_all
@@ -96,13 +97,15 @@ class MetricsServer:
     ) -> None:
         self._collect = collect
         self._certificates = certificates
+        self._refusal: Refusal = refuses_none
         # Concurrent scrapes share one rendered text.
         self._texts = SingleFlight(self._make_text)
         self._servers: list[Listener] = []
         self._connections: set[asyncio.Task[None]] = set()
 
-    async def start(self, host: str, port: int) -> None:
+    async def start(self, host: str, port: int, refusal: Refusal = refuses_none) -> None:
         """Listen. A taken port is reported in the log: it must not keep a broker from serving."""
+        self._refusal = refusal
 
         def connection() -> asyncio.Protocol:
             return asyncio.StreamReaderProtocol(
@@ -134,7 +137,7 @@ class MetricsServer:
             with suppress(OSError, EOFError, asyncio.LimitOverrunError):
                 async with asyncio.timeout(_REQUEST_S):
                     request = await reader.readuntil(b"\r\n\r\n")
-                    answer = await self._answer(request.decode("latin-1"))
+                    answer = await self._answer(request.decode("latin-1"), writer.transport)
                     for part in answer:
                         writer.write(part)
                         await writer.drain()
@@ -146,7 +149,9 @@ class MetricsServer:
             else:  # an unread text would stay in memory
                 writer.transport.abort()
 
-    async def _answer(self, request: str) -> list[bytes]:
+    async def _answer(self, request: str, transport: asyncio.BaseTransport) -> list[bytes]:
+        if reason := self._refusal(transport):
+            return _response("403 Forbidden", f"{reason}\n".encode())
         method, path, *_ = [*request.split("\r\n", 1)[0].split(" "), "", ""]
         if path.partition("?")[0] != "/metrics":
             return _response("404 Not Found", b"The metrics are at /metrics\n")

@@ -16,9 +16,11 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.addresses import is_loopback
 from ledgermq.base.net.listening import wait_for_closing_ports
 from ledgermq.base.net.open_files import raise_file_limit
+from ledgermq.base.net.own_machine import HOW_TO_OPEN
 from ledgermq.base.override import override
 from ledgermq.remoting.acl.access import Access
 
+from . import refused_start
 from .collector import Collector
 from .configuration import OnePortConfig
 from .daemon import (
@@ -31,7 +33,7 @@ from .daemon import (
 )
 from .event_loop import new_event_loop
 from .metrics import open_to_all
-from .reading import C, Reading
+from .reading import NOT_SET, C, Reading
 from .steps import StepWatch
 
 # After each system call, the loop waits up to this long for a thread that runs Python code.
@@ -55,6 +57,7 @@ class Program(ABC, Generic[C]):
         self.log = logging.getLogger(f"ledgermq.{name}")
         self.reporter = Reporter(f"mq{name}", self.log)
         self.parser = DaemonParser(f"mq{name}", help_text.partition("\n")[0])
+        self.parser.add_argument("--check-access", action="store_true")
 
     def run(self, arguments: Sequence[str] | None) -> int:
         """Run the command; return the exit code, 0 or 1. Wrong options end the process with 2."""
@@ -69,11 +72,23 @@ class Program(ABC, Generic[C]):
             warnings = apply_java_opt(os.environ) + ignored
             reading = self.read(Path(options.config) if options.config else None, options)
             reading.warnings[:0] = warnings
+            if options.check_access:
+                return self._check_access(reading, options.config)
             return self.execute(reading, options)
         except OSError as e:
             return self.reporter.fail(f"{e.filename}: {e.strerror}" if e.filename else str(e))
         except LedgerMQError as e:
             return self.reporter.fail(str(e))
+
+    def _check_access(self, reading: Reading[C], file: str | None) -> int:
+        """Fail unless the operator has decided whom the server serves; the systemd units ask."""
+        config, _ = reading.checked()
+        reason = (
+            f"{file or NOT_SET}: there are neither accounts nor a bindAddress, so other machines"
+            f" would be refused. {HOW_TO_OPEN}. For this machine alone, write bindAddress=127.0.0.1"
+        )
+        refused_start.save(config.PROGRAM, "" if config.serves_others else reason)
+        return 0 if config.serves_others else self.reporter.fail(reason)
 
     def execute(self, reading: Reading[C], options: Namespace) -> int:
         """Print the configuration, or serve until SIGTERM or SIGINT; return the exit code."""
@@ -83,6 +98,7 @@ class Program(ABC, Generic[C]):
             sys.stdout.writelines(f"{x}\n" for x in config.lines(important=not options.print_all))
             return 0
         start_log(self._log_file, warnings)
+        refused_start.save(config.PROGRAM, "")
         raise_file_limit()
         self.reporter.warn(warnings)
         self.prepare(reading)
@@ -161,7 +177,7 @@ class OnePortProgram(Program[P]):
 
     def access_warnings(self, config: P, access: Access) -> list[str]:
         """Return the warnings about unprotected access."""
-        return access.warnings(config.host, config.port)
+        return access.warnings("" if config.has_accounts else config.bind_address, config.port)
 
     @abstractmethod
     def make_server(self, config: P) -> Server:

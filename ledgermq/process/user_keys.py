@@ -14,6 +14,7 @@ from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.acl.users import new_user
 from ledgermq.remoting.bodies.acl import UserInfo
 
+INNER_KEY: Final = "innerClientAuthenticationCredentials"
 _UPSTREAM_PACKAGE: Final = "org.apache.rocketmq."
 
 
@@ -65,11 +66,27 @@ def _class_key(name: str) -> Any:
 
 
 # The readers of keys for which an empty value means the default.
-OPTIONAL_READERS: Final = (initial_user, inner_credentials, upstream_class)
+OPTIONAL_READERS: Final = (initial_user, inner_credentials, upstream_class, v.own_host)
 
 
 @dataclass(frozen=True, kw_only=True)
-class UserKeys:
+class InnerKeys:
+    """A part of every server's configuration."""
+
+    inner_client_authentication_credentials: Credentials | None = key(
+        INNER_KEY, inner_credentials, None,
+        '`{"accessKey":"…","secretKey":"…"}`, equal on all servers. They sign their own requests'
+        " with it, and accept it as a Super user. A name server then takes only signed changes",
+    )  # fmt: skip
+    inner_accepted_credentials: Credentials | None = key(
+        "innerAcceptedCredentials", inner_credentials, None,
+        "Further inner credentials that the server accepts but does not sign with, so that they can"
+        " be changed without an outage; see security.md", ours=True,
+    )  # fmt: skip
+
+
+@dataclass(frozen=True, kw_only=True)
+class UserKeys(InnerKeys):
     """A part of `BrokerConfig` and `ProxyConfig`."""
 
     authentication_enabled: bool = key(
@@ -81,11 +98,6 @@ class UserKeys:
         "authorizationEnabled", v.boolean, False,
         "Normal users may do only what their rules allow; needs authenticationEnabled",
         important=True,
-    )  # fmt: skip
-    inner_client_authentication_credentials: Credentials | None = key(
-        "innerClientAuthenticationCredentials", inner_credentials, None,
-        '`{"accessKey":"…","secretKey":"…"}`, equal on all brokers and proxies. They sign their own'
-        " requests with it, and accept it as a Super user",
     )  # fmt: skip
     authentication_provider: str = _class_key("authenticationProvider")
     authentication_metadata_provider: str = _class_key("authenticationMetadataProvider")
@@ -106,4 +118,5 @@ class UserKeys:
                 " could claim any user's name. Set both"
             )
         inner = self.inner_client_authentication_credentials
-        return UserTable(self.authentication_enabled, self.authorization_enabled, inner, cluster)
+        switches = self.authentication_enabled, self.authorization_enabled
+        return UserTable(*switches, inner, cluster, accepted=self.inner_accepted_credentials)

@@ -25,6 +25,7 @@ _HELP = """usage: mqproxy [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-pc <arg>] [-pm 
  --remoting-port <arg>        Relay classic clients on this port; without a file, serve no gRPC
  --remoting-address <arg>     HOST[:PORT] at which they reach that port, if it is forwarded
  -v,--version                 Print the version
+ --check-access               Exit with 1 unless there are accounts or a bindAddress
 
 It serves the gRPC clients of RocketMQ 5, with TLS and without, on port 8081.
 Without -c it reads $ROCKETMQ_HOME/conf/rmq-proxy.json, if that file exists.

@@ -225,6 +225,11 @@ class ProxyConfig(UserKeys, OnePortConfig):
 
     @property
     @override
+    def has_accounts(self) -> bool:
+        return self.acl_enable or self.authentication_enabled
+
+    @property
+    @override
     def port(self) -> int:
         return self.grpc_server_port if self.enable_grpc else self.remoting_listen_port
 

@@ -4,7 +4,7 @@ from ledgermq.base.net.tls.certificates import Certificate
 from ledgermq.base.net.tls.contexts import ClientTls, ServerTls, TlsContext
 
 from .acl.access import Access
-from .bodies.route import CERTIFICATE_ENDS, NOT_IN_EFFECT
+from .bodies.route import CERTIFICATE_ENDS, HAS_ACCOUNTS, NOT_IN_EFFECT
 
 
 class SecurityFiles:
@@ -21,10 +21,11 @@ class SecurityFiles:
         return sorted({context.certificate for context in self._contexts if context.certificate})
 
     def status(self) -> dict[str, str]:
-        """Return the keys for `mqadmin doctor`; there are none while all is well."""
+        """Return the keys for `mqadmin doctor`; empty ones are left out."""
         ends = [certificate.warning() for certificate in self.certificates()]
         problems = [context.files.problem for context in self._contexts]
         if self._access.files is not None and self._access.checks_files:
             problems.append(self._access.files.problem)
-        found = {CERTIFICATE_ENDS: ends, NOT_IN_EFFECT: problems}
+        accounts = ["true"] if self._access.enabled else []
+        found = {CERTIFICATE_ENDS: ends, NOT_IN_EFFECT: problems, HAS_ACCOUNTS: accounts}
         return {k: "\n".join(sorted(set(texts) - {""})) for k, texts in found.items() if any(texts)}

@@ -17,6 +17,7 @@ from typing import Self
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.addresses import without_brackets
 from ledgermq.base.net.tls.settings import FILE_VARIABLE
+from ledgermq.base.private_files import close, close_folder
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine import processes
 from ledgermq.local.machine.ports import check_ports, has_listener, is_free
@@ -153,6 +154,7 @@ class Cluster(ClusterView):
         if (held := (folder, threading.get_ident())) in _locked:
             yield
             return
+        close_folder(folder)
         for name in ("run", "conf", "logs", NAME_SERVER):
             with suppress(OSError):
                 (folder / name).mkdir(parents=True, exist_ok=True)
@@ -161,6 +163,8 @@ class Cluster(ClusterView):
                     f"Cannot write in {folder / name}; it may belong to another user.\n"
                     "Choose another folder with STORE_ROOT."
                 )
+        self.settings.check_owner()
+        close(folder / "logs")  # `folder` stays open if others need it
         with (self.settings.run / "lock").open("w") as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -12,10 +12,10 @@ from ledgermq.proxy.metrics import RelayCounts
 from ledgermq.remoting.acl.white_addresses import read_host
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.message.ids import UniqueIdMaker, pack_host
+from ledgermq.remoting.relay_links import Dialler, LinkPool
 from ledgermq.remoting.shared_limits import MemoryLimit
 
 from .directory import Directory
-from .links import Dialler, LinkPool
 
 
 @dataclass(slots=True)

@@ -17,10 +17,10 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import Sign
+from ledgermq.remoting.relay_links import Dialler
 
 from . import ports
 from .group import Group
-from .links import Dialler
 
 log = logging.getLogger(__name__)
 

@@ -10,8 +10,8 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.tasks import Tasks, wait_up_to
 from ledgermq.remoting.headers.relay import RelayHelloRequest, RelayHelloResponse
+from ledgermq.remoting.relay_links import Dialler, greet
 
-from .links import Dialler, greet
 from .membership import Producers
 from .requests import WAIT_MS
 

@@ -3,13 +3,11 @@
 import asyncio
 from collections.abc import Collection
 from contextlib import aclosing, suppress
-from copy import copy
 from functools import partial
 from typing import Final
 
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.addresses import join_address, split_address
-from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.bodies.route import (
     BrokerData,
     ClusterInfo,
@@ -19,6 +17,7 @@ from ledgermq.remoting.bodies.route import (
 )
 from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.confirmed_rights import ask_brokers
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.forwarding import max_fields_bytes
 from ledgermq.remoting.headers.relay import (
@@ -28,18 +27,17 @@ from ledgermq.remoting.headers.relay import (
     SENT_FIELD,
 )
 from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
+from ledgermq.remoting.relay_links import LinkPool
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .addresses import merge_names, readdress_brokers
 from .context import Context, ip_of
 from .group import Group
-from .links import LinkPool
 from .requests import FILE_ACCOUNTS
 
 # Java's client closes a connection after 3 s without a route, and loses its held pulls.
 _NAME_SERVERS_MS: Final = 1400
 _NODE_MS: Final = 120_000
-_RIGHTS_MS: Final = 1000
 # For each node. Java's mqadmin waits 5 s for all.
 _CHANGE_S: Final = 2.0
 
@@ -133,23 +131,9 @@ class Lookups:
         return rejection or response(ResponseCode.SYSTEM_ERROR, remark)
 
     async def _rejection(self, change: RemotingCommand) -> RemotingCommand | None:
-        """Return an error unless the brokers allow a change, because name servers have no users.
-
-        One node must allow it, and none may reject it. No signature covers a request's code.
-        """
-        check, groups = copy(change), self._relay.directory.group_names
-        deletes = change.code == RequestCode.DELETE_TOPIC_IN_NAMESRV
-        check.code = RequestCode.MAY_DELETE_ROUTE if deletes else RequestCode.MAY_CHANGE_NAMESRV
-        replies: dict[int, RemotingCommand] = {}
-
-        async def ask(address: str) -> None:
-            with suppress(LedgerMQError):
-                reply = await self._own.ask(check, _RIGHTS_MS, groups[address], address)
-                replies[reply.code] = reply
-
-        await wait_up_to(_RIGHTS_MS / 1000, asyncio.gather(*map(ask, groups)))
-        if ResponseCode.SUCCESS in replies or ResponseCode.NO_PERMISSION in replies:
-            return replies.get(ResponseCode.NO_PERMISSION)
+        """Return an error unless the brokers allow a change; a name server may be open."""
+        if reply := await ask_brokers(self._own, change, self._relay.directory.group_names):
+            return reply if reply.code else None
         remark = "no broker has confirmed your rights to the relay. Try again, or use a name server"
         return response(ResponseCode.SERVICE_NOT_AVAILABLE, remark)
 

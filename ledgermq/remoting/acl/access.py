@@ -121,6 +121,12 @@ class Access:
         of_file, inner = self.rules.node, self.users.inner
         return (of_file or inner) if self.checks_files else (inner or of_file)
 
+    @property
+    def server_keys(self) -> list[Credentials]:
+        """The keys with which other servers may sign. Files that users have replaced have none."""
+        of_file = self.rules.node if self.checks_files or not self.enabled else None
+        return [*self.users.server_keys, *filter(None, [of_file])]
+
     def configured(self, name: str) -> Account | None:
         """Return the account that overrides a user of this name: the file's, or the inner one."""
         of_file = self.rules.accounts.get(name) if self.checks_files else None
@@ -131,14 +137,14 @@ class Access:
         return self.configured(name) or self.users.find(name)
 
     def warnings(self, host: str, port: int) -> list[str]:
-        """Return the startup warnings about unprotected access to a server's address."""
+        """Return the startup warnings about unprotected access; strangers get in at `host`."""
         accounts = {**self.rules.accounts, **self.users.inner_accounts}.values()
         found = [text for account in accounts if (text := secret_warning(account.credentials))]
-        if not self.enabled and not is_loopback(host):
+        if not self.enabled and host and not is_loopback(host):
             found = [
                 f"everybody who reaches port {port} can read and change everything: set"
-                " up accounts (docs/security.md; aclEnable=true on name servers), or set"
-                " bindAddress=127.0.0.1 if only this machine needs it"
+                " up accounts (docs/security.md), or remove bindAddress if only this machine needs"
+                " it"
             ]
         if self.files is not None and self.own_keys is None:
             found.append(
@@ -209,12 +215,14 @@ class Access:
         """Whether the sender of a request, perhaps forwarded, may do everything."""
         return self.allows(connection, command, None)
 
-    def is_signed_by_super(self, command: RemotingCommand) -> bool:
-        """Whether a Super user has signed a request, even if this server checks nothing else."""
+    def super_signer(self, command: RemotingCommand) -> Credentials | None:
+        """Return the keys of the Super user that has signed a request, even without `enabled`."""
         account = self.find(command.ext.get(ACCESS_KEY, ""))
         if account is None or not (account.enabled and account.may_everything):
-            return False
-        return is_signed(account.credentials.secret_key, command.ext, command.body)
+            return None
+        if is_signed(account.credentials.secret_key, command.ext, command.body):
+            return account.credentials
+        return self.users.server_signer(command)
 
     def sign(self, command: RemotingCommand) -> None:
         """Sign a request of this server itself."""

@@ -137,7 +137,9 @@ class AccessGuard:
         account = self._identify(ext.get(ACCESS_KEY), host)
         if account is None:
             return
-        if is_signed(account.credentials.secret_key, ext, command.body):
+        if is_signed(account.credentials.secret_key, ext, command.body) or (
+            self._users is not None and self._users.server_signer(command)
+        ):
             self._check_signed(account, command, remote)
         else:
             _check_forwarded(account, command)

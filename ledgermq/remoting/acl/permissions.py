@@ -15,6 +15,7 @@ from ledgermq.remoting.bodies.lite import SubscribeRequest
 from ledgermq.remoting.bodies.pop import AssignmentRequest, BatchAckRequest, RequestMode
 from ledgermq.remoting.bodies.registration import TopicConfigList
 from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.headers.client import PutGroupRequest
 from ledgermq.remoting.names import REPLY_TOPIC_SUFFIX, RETRY_PREFIX, TRACE_TOPIC
 
 from .needs import CLUSTER, Need, Perm
@@ -184,8 +185,9 @@ def of_subscription(command: RemotingCommand) -> Iterable[Need]:
 
 
 def of_group(command: RemotingCommand) -> Iterable[Need]:
-    """Create on the consumer group."""
-    yield Need.group(SubscriptionGroupConfig.decode(command.body).group_name, Perm.CREATE)
+    """Create on the consumer group; Sub does too for a worker that prepares its new group."""
+    perm = Perm.CREATE | Perm.SUB if PutGroupRequest.of(command).lmq_if_unused else Perm.CREATE
+    yield Need.group(SubscriptionGroupConfig.decode(command.body).group_name, perm)
 
 
 def of_groups(command: RemotingCommand) -> Iterable[Need]:

@@ -101,7 +101,8 @@ class PutGroupRequest(Header):
     """Code 200.
 
     Attributes:
-        lmq_if_unused: ledgermq; leave a group as it is if it has offsets in any topic.
+        lmq_if_unused: ledgermq; from a worker. Only the attributes that workers need are set, and
+            only if the group has no offsets in any topic.
     """
 
     lmq_if_unused: bool | None = None

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.dial import TlsError
-from ledgermq.remoting.bodies.route import CERTIFICATE_ENDS, NOT_IN_EFFECT
+from ledgermq.remoting.bodies.route import CERTIFICATE_ENDS, HAS_ACCOUNTS, IS_OPEN, NOT_IN_EFFECT
 
 from .finding import Finding
 
@@ -25,6 +25,15 @@ def findings(tables: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
             "After its end no new connection opens, and running clients stop at the next failover",
             text,
             "Replace the certificate and its key, and check the job that should have renewed them",
+        )
+    exposed = _servers_by_text(tables, IS_OPEN).get("true")
+    if exposed and any(HAS_ACCOUNTS in table for table in tables.values()):
+        yield Finding(
+            f"anyone can change the routes at {exposed}",
+            "The brokers have accounts, but a broker without keys can register under their name,"
+            " and then gets the messages of all producers",
+            "these name servers have no innerClientAuthenticationCredentials",
+            "Copy that line from the brokers' files into theirs, and restart them one by one",
         )
 
 

@@ -1,5 +1,6 @@
 """Loads certificates and keys from files; an error names the file, its cause and the next step."""
 
+import os
 import re
 import ssl
 from base64 import b64decode
@@ -23,6 +24,7 @@ _NEW_TEST_CERTIFICATE: Final = (
 )
 # The two times of a certificate, each with its type and length: UTCTime or GeneralizedTime.
 _VALIDITY: Final = re.compile(rb"(?:\x17\x0d|\x18\x0f)(\d+)Z(?:\x17\x0d|\x18\x0f)(\d+)Z")
+_BODY: Final = re.compile(f"{ssl.PEM_HEADER}(.*?){ssl.PEM_FOOTER}", re.DOTALL)
 _WARNING: Final = timedelta(weeks=3)
 # Programs renew a shorter-lived certificate after 50 to 90 % of its lifetime.
 _LONG_LIVED: Final = timedelta(weeks=12)
@@ -36,7 +38,7 @@ def trust_key(settings: TlsSettings, side: Side) -> str:
 
 
 class Certificate(NamedTuple):
-    """The first certificate in a file, as it was when the file was read."""
+    """A certificate in a file, as it was when the file was read."""
 
     file: Path
     start: datetime
@@ -55,15 +57,20 @@ class Certificate(NamedTuple):
         )
 
 
-def read_certificate(file: Path) -> Certificate | None:
-    """Return the first certificate in a file; None: there is no good one."""
+def read_certificate(file: Path, *, is_chain: bool = True) -> Certificate | None:
+    """Return the certificate of a chain that needs renewal first; None: there is no good one.
+
+    Args:
+        is_chain: False for a file of authorities. Only its first one counts, because the others
+            may be outdated ones that nothing needs.
+    """
     try:
-        text = file.read_text("latin-1")
-        body, footer, _ = text.partition(ssl.PEM_HEADER)[2].partition(ssl.PEM_FOOTER)
-        found = footer and _VALIDITY.search(b64decode(body))
-        return Certificate(file, _time(found[1]), _time(found[2])) if found else None
+        bodies = _BODY.findall(file.read_text("latin-1"))[: None if is_chain else 1]
+        times = filter(None, (_VALIDITY.search(b64decode(body)) for body in bodies))
+        chain = [Certificate(file, _time(found[1]), _time(found[2])) for found in times]
     except (OSError, ValueError):
         return None
+    return min(chain, key=lambda one: (not one.warning(), one.end), default=None)
 
 
 def _time(digits: bytes) -> datetime:
@@ -156,6 +163,12 @@ def load_authorities(context: ssl.SSLContext, settings: TlsSettings, side: Side)
                 " -----BEGIN CERTIFICATE-----. Name the file of the authority"
             )
         raise CallerError(f"{settings.place(key)}: {problem}") from e
+
+
+def can_load(settings: TlsSettings, side: Side) -> bool:
+    """Whether this process may read the certificate and the key of a side."""
+    paths = (settings.path(f"tls.{side}.{name}") for name in ("certPath", "keyPath"))
+    return all(os.access(path, os.R_OK) for path in paths if path)
 
 
 def _readable(settings: TlsSettings, key: str) -> Path:

@@ -13,6 +13,7 @@ from ledgermq.base.watched_files import WatchedFiles
 
 from .certificates import (
     Side,
+    can_load,
     load_authorities,
     load_certificate,
     load_test_certificate,
@@ -74,7 +75,8 @@ class TlsContext:
 
     def _load(self) -> None:
         self._context = self._build()
-        self._in_use = [found for found in map(read_certificate, self._paths) if found]
+        read = (read_certificate(path, is_chain=path == self._own_path) for path in self._paths)
+        self._in_use = [found for found in read if found]
         self.certificate = next((c for c in self._in_use if c.file == self._own_path), None)
 
 
@@ -212,6 +214,8 @@ def _client_context(settings: TlsSettings, *, checks_host: bool) -> ssl.SSLConte
     else:
         context.verify_mode = ssl.CERT_NONE
     own = _own(settings, "client")
-    if settings.is_set(f"tls.{own}.certPath"):
+    # A tool on a server shares its settings, but often may not read the server's key.
+    is_needed = own == "client" or settings["tls.server.need.client.auth"] == "require"
+    if settings.is_set(f"tls.{own}.certPath") and (is_needed or can_load(settings, own)):
         load_certificate(context, settings, own)
     return context

@@ -2,8 +2,9 @@
 
 import hmac
 import logging
-from collections.abc import Collection
-from hashlib import sha256
+from collections.abc import Callable, Collection
+from functools import lru_cache
+from hashlib import scrypt, sha256
 from pathlib import Path
 from typing import Final
 
@@ -16,21 +17,43 @@ MIN_CHARS: Final = 32
 _NEW_SECRET: Final = "Write one: openssl rand -hex 32 > {}"
 
 
-class SharedSecret:
-    """The secrets in a file, one in each line.
+def read_secrets(path: Path) -> list[bytes]:
+    """Return the secrets in a file, one in each line.
 
-    A node proves all of them and accepts any, so that a group can change its secret while it runs:
-    first every file gets the new one as a second line, then the old one is removed.
+    Raises:
+        CallerError: it cannot be read, or a secret in it is too short.
+    """
+    try:
+        lines = path.read_bytes().split()
+    except OSError as e:
+        raise CallerError(
+            f"the secret in {path} cannot be read: {e.strerror}. {_NEW_SECRET.format(path)}"
+        ) from e
+    if not lines or min(map(len, lines)) < MIN_CHARS:
+        raise CallerError(
+            f"{path} needs a secret of at least {MIN_CHARS} characters without blanks."
+            f" {_NEW_SECRET.format(path)}"
+        )
+    return lines
+
+
+@lru_cache(maxsize=16)
+def derived_secret(name: str, password: str) -> bytes:
+    """Return the secret for an account. Strangers get proofs, so each guess must be expensive."""
+    return scrypt(password.encode(), salt=f"ledgermq peer {name}".encode(), n=1 << 14, r=8, p=1)
+
+
+class SharedSecret:
+    """The secrets of a node.
+
+    It proves all of them and accepts any, so that a group can change its secret while it runs:
+    first every node gets the new one as a second one, then the old one is removed.
     """
 
-    def __init__(self, path: Path) -> None:
-        """Read the file.
-
-        Raises:
-            CallerError: it cannot be read, or a secret in it is too short.
-        """
-        self._path = path
-        self._secrets = self._read()
+    def __init__(self, read: Callable[[], list[bytes]]) -> None:
+        """`read` returns the secrets, now and before each proof; it may raise CallerError."""
+        self._read = read
+        self._secrets = read()
 
     def prove(self, text: bytes) -> list[str]:
         """Return a proof for each secret; `text` must have a fresh random value of the reader."""
@@ -44,18 +67,3 @@ class SharedSecret:
         """Whether the other side knows one of the secrets."""
         given = [p for p in proofs if isinstance(p, str) and p.isascii()]
         return any(hmac.compare_digest(own, other) for own in self.prove(text) for other in given)
-
-    def _read(self) -> list[bytes]:
-        try:
-            lines = self._path.read_bytes().split()
-        except OSError as e:
-            raise CallerError(
-                f"the secret in {self._path} cannot be read: {e.strerror}."
-                f" {_NEW_SECRET.format(self._path)}"
-            ) from e
-        if not lines or min(map(len, lines)) < MIN_CHARS:
-            raise CallerError(
-                f"{self._path} needs a secret of at least {MIN_CHARS} characters without blanks."
-                f" {_NEW_SECRET.format(self._path)}"
-            )
-        return lines

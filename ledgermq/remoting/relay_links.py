@@ -1,4 +1,4 @@
-"""Opens the relay's connections to brokers and name servers, its *links*."""
+"""Opens *links*: connections on which a relay or a name server passes a client's requests on."""
 
 import asyncio
 from collections.abc import Callable
