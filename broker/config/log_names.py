@@ -17,6 +17,7 @@ BROKER_NAMES: Final = Names(
     file_bytes="mappedFileSizeCommitLog",
     election_timeout="electionTimeoutMinMs",
     secret_file="peerSecretFile",
+    without_secret=". For Java's slaves and in an upgrade, see peerAuthMode=permissive",
     needs_certificate="peerNeedsCertificate",
     permissive="peerAuthMode=permissive",
     recover="--bootstrap",

@@ -22,11 +22,7 @@ log = logging.getLogger(__name__)
 
 # An empty file in the store: the rollout of the derived secret is complete.
 _MARK: Final = "peer-secret-enforced"
-_DERIVED_NAMES: Final = replace(
-    BROKER_NAMES,
-    secret_file=INNER_KEY,
-    without_secret=". Java's slaves and nodes of 0.8.0 need peerAuthMode=permissive at the others",
-)
+_DERIVED_NAMES: Final = replace(BROKER_NAMES, secret_file=INNER_KEY)
 
 
 def peer_security(config: BrokerConfig, access: Access) -> PeerSecurity:

@@ -258,13 +258,13 @@ class Clients:
         }
 
 
-async def grpc_call(port, client_id, name, **fields):
+async def grpc_call(port, client_id, name, host="127.0.0.1", **fields):
     """Return the responses of a call that has succeeded."""
     path = (":path", f"/apache.rocketmq.v2.MessagingService/{name}")
     headers = [path if field[0] == ":path" else field for field in http2.FIELDS]
     headers += [("x-mq-client-id", client_id), ("grpc-timeout", f"{int(TIMEOUT_S * 1000)}m")]
     body = getattr(pb, f"{name}Request")(**fields).SerializeToString()
-    wire = await http2.Wire.dial(port)
+    wire = await http2.Wire.dial(port, host=host)
     try:
         wire.say(http2.headers(1, fields=headers), http2.data(1, body, flags=http2.END))
         messages, status, text = await wire.answer(1)

@@ -182,14 +182,16 @@ tls:
 
 accounts:
   # Secret with the keys adminUser and adminPassword (the first Super user), and serverPassword (for the servers' own requests).
+  # A new release needs it, or "none": then every pod may read and change all messages.
   secretName: ""
   # false: servers sign their requests, but check none. This is the first step in a running cluster.
   enforce: true
 
 peerAuth:
   # Secret with the key peer.secret: at least 32 characters that the nodes of a group must know.
+  # With accounts it is optional, because the nodes derive a secret from serverPassword.
   secretName: ""
-  # enforcing, or permissive: the first step in a running cluster.
+  # enforcing, or permissive: the first step in a running cluster, and before a rollback to 0.8.0.
   mode: enforcing
 
 metrics:

@@ -3,7 +3,9 @@
 import asyncio
 import logging
 import socket
+import threading
 from collections.abc import Callable
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
@@ -19,6 +21,7 @@ HOW_TO_OPEN: Final = (
     " file if every machine that reaches it may read and change everything"
 )
 _LOG_AGAIN_MS: Final = 60_000
+_LOOK_UP_S: Final = 3.0
 
 
 def _plain(ip: str) -> str:
@@ -43,11 +46,17 @@ def is_own_ip(ip: str) -> bool:
 
 
 def ips_of(host: str) -> set[str]:
-    """Look a host up; the set is empty if it is unknown."""
-    try:
-        return {str(info[4][0]) for info in socket.getaddrinfo(host, None)}
-    except (OSError, ValueError):
-        return set()
+    """Look a host up; the set is empty if it is unknown, or if the resolver is silent."""
+    found: set[str] = set()
+
+    def look_up() -> None:
+        with suppress(OSError, ValueError):
+            found.update(str(info[4][0]) for info in socket.getaddrinfo(host, None))
+
+    thread = threading.Thread(target=look_up, daemon=True)
+    thread.start()
+    thread.join(_LOOK_UP_S)
+    return set(found)
 
 
 class OwnMachine:

@@ -10,6 +10,7 @@ import pytest
 from tests.support.cluster import ROOT
 
 CHART = ROOT / "deploy/helm/ledgermq"
+NO_ACCOUNTS = {"accounts": {"secretName": "none"}}
 CONTROL_PLANE = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
 
 

@@ -7,7 +7,7 @@ import subprocess
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPSConnection
 
-from tests.drill.kubernetes import CHART
+from tests.drill.kubernetes import CHART, NO_ACCOUNTS
 from tests.support import wait_until
 from tests.support.certificates import Authority
 from tests.support.hosts import Hosts
@@ -122,7 +122,7 @@ class ControlPlane:
     def upgrade(self, values, *options, release=RELEASE, chart=CHART):
         """Install or upgrade the chart; return its notes."""
         words = ("upgrade", "--install", release, str(chart), "--values=-", *options)
-        return self.output("helm", *words, stdin=json.dumps(values))
+        return self.output("helm", *words, stdin=json.dumps(NO_ACCOUNTS | values))
 
     def enforce(self, level):
         """Set the Pod Security level of the namespace."""

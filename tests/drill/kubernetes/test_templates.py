@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from ledgermq.proxy.config import read_config
-from tests.drill.kubernetes import CHART, needs
+from tests.drill.kubernetes import CHART, NO_ACCOUNTS, needs
 
 pytestmark = needs()
 
@@ -50,7 +50,7 @@ EVERYTHING = {
 @pytest.fixture
 def helm(tmp_path):
     def run(*words, values, chart=CHART):
-        (tmp_path / "values.json").write_text(json.dumps(values))
+        (tmp_path / "values.json").write_text(json.dumps(NO_ACCOUNTS | values))
         return subprocess.run(
             ["helm", *words, chart, "--values=values.json"], cwd=tmp_path,
             env={"PATH": os.environ["PATH"], "HOME": str(tmp_path)},
@@ -185,6 +185,22 @@ def test_a_change_starts_a_new_updater_and_stops_the_work_of_the_old_one(render,
     assert old["CHECKSUM"] != new["CHECKSUM"]
 
 
+def test_a_new_release_must_decide_about_accounts(helm):
+    unset = {"accounts": {"secretName": ""}}
+    assert "accounts.secretName to a Secret" in helm("template", "mq", values=unset).stderr
+    upgraded = helm("template", "mq", "--is-upgrade", values=unset).stdout
+    assert "kind: StatefulSet" in upgraded
+    assert upgraded == helm("template", "mq", values=NO_ACCOUNTS).stdout
+    assert "secretKeyRef" not in upgraded
+
+
+@pytest.mark.parametrize("enforce", [True, False])
+def test_name_servers_are_closed_once_the_brokers_check_accounts(render, enforce):
+    objects = render({"accounts": {"secretName": "accounts", "enforce": enforce}})
+    [container] = objects["StatefulSet", "namesrv"]["spec"]["template"]["spec"]["containers"]
+    assert ("SERVER_PASSWORD" in [variable["name"] for variable in container["env"]]) == enforce
+
+
 def test_helm_3_waits_for_the_updater(render):
     """Its --wait needs replicas - maxUnavailable ready pods, and skips the StatefulSet."""
     spec = render({})["Deployment", "broker-updater"]["spec"]
@@ -216,7 +232,9 @@ def test_as_a_subchart_with_a_condition(helm, tmp_path):
     own = {"groupOverrides": None, "broker": {"disruptionBudget": None, "livenessProbe": None}}
     (parent / "values.yaml").write_text(json.dumps({"global": {"team": "shop"}, "mq": own}))
     for enabled in (True, False):
-        done = helm("template", "shop", values={"mq": {"enabled": enabled}}, chart=parent)
+        done = helm(
+            "template", "shop", values={"mq": {"enabled": enabled} | NO_ACCOUNTS}, chart=parent
+        )
         assert done.returncode == 0, done.stderr
         assert ("def plan(" in done.stdout) == ("name: broker-0" in done.stdout) == enabled
 

@@ -115,10 +115,12 @@ async def send(t: Trial) -> None:
 
 
 async def consume(t: Trial) -> None:
-    async with SimpleConsumer(t.group, t.topic, start="earliest", **t.keys) as popping:
-        (message,) = await until(popping.receive)
-        await popping.ack(message)
-    await t.root.delete_group(t.group)
+    for ordered in (False, True):
+        options = {"start": "earliest", "ordered": ordered, **t.keys}
+        async with SimpleConsumer(t.group, t.topic, **options) as popping:
+            (message,) = await until(popping.receive)
+            await popping.ack(message)
+        await t.root.delete_group(t.group)
     await t.reject_one(t.keys)
 
 

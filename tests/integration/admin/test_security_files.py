@@ -9,14 +9,16 @@ from ledgermq.admin.commands.doctor import command as doctor
 from ledgermq.base import watched_files
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.tls import contexts
-from ledgermq.base.net.tls.certificates import Certificate
+from ledgermq.base.net.tls.certificates import Certificate, read_certificate, warn_of_end
 from ledgermq.base.net.tls.settings import TlsSettings
+from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.remoting.acl import rule_files
 from tests.integration.broker.app.test_metrics import scrape
 from tests.support import free_ports, until
 from tests.support.access import ADMIN, READER, RULES, write_rules
 from tests.support.brokers import Brokers, start_name_server
 from tests.support.certificates import Authority
+from tests.support.users import ROOT, WITH_USERS
 
 from .conftest import mqadmin
 
@@ -110,3 +112,31 @@ async def test_a_removed_account_ends_when_its_file_can_be_read(tmp_path, monkey
     await until(lambda: not server.access.find(READER.access_key))
     assert "is not in effect" not in str(await findings(server.address, **keys))
     await server.stop()
+
+
+def test_an_intermediate_certificate_counts_and_an_old_authority_does_not(tmp_path):
+    authority = Authority(tmp_path)
+    ending = authority.issue("issuer", not_after=datetime.now(UTC) + 2 * DAY).read_text()
+    chain = authority.issue()
+    assert warn_of_end(chain) == ""
+    chain.write_text(chain.read_text() + ending)
+    assert " expires on " in warn_of_end(chain)
+    assert read_certificate(chain, is_chain=False).warning() == ""
+
+
+def test_a_client_needs_the_servers_key_only_for_mutual_tls(tmp_path):
+    keys = Authority(tmp_path).keys()
+    (tmp_path / "node.key").unlink()
+    assert contexts.client_tls(TlsSettings(keys)) is not None
+    with pytest.raises(CallerError, match=r"node\.key cannot be read"):
+        contexts.client_tls(TlsSettings(keys | {"tls.server.need.client.auth": "require"}))
+
+
+async def test_an_open_name_server_beside_brokers_with_accounts_is_a_finding(tmp_path, monkeypatch):
+    keys = {"LEDGERMQ_ACCESS_KEY": ROOT.access_key, "LEDGERMQ_SECRET_KEY": ROOT.secret_key}
+    async with Brokers(tmp_path, name_servers=1, **WITH_USERS) as group:
+        address = await group.name_server()
+        assert await findings(address, **keys) == []
+        monkeypatch.setattr(NamesrvConfig, "is_open", True)
+        [finding] = await findings(address, **keys)
+        assert f"anyone can change the routes at {address}" in str(finding)

@@ -128,6 +128,10 @@ async def test_pages_of_servers_with_accounts(
         async with Admin(where) as admin:
             await admin.create_topic("Orders", queues=1)
         async with Dashboard(Settings(where, port=0)) as dashboard:
+            for path in ("/topics", "/login", "/users?token=guessed"):
+                assert "that it printed" in await text_of(browser, dashboard.url + path, 403)
+            async with browser.get(dashboard.first_url("/topics")) as answer:
+                assert (answer.status, str(answer.url)) == (200, f"{dashboard.url}/topics")
             for path in ("/topics", "/topic?name=Orders", "/messages?topic=Orders"):
                 page = await page_with(browser, dashboard.url + path, "Orders")
                 assert "AclException" not in page

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,7 +13,7 @@ import pytest
 
 from ledgermq.base.errors import CallerError, FrameError
 from ledgermq.base.net.tls.settings import TlsSettings
-from ledgermq.base.net.tls.shared_secret import SharedSecret
+from ledgermq.base.net.tls.shared_secret import SharedSecret, read_secrets
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.config.peer_security import peer_security
@@ -25,6 +26,7 @@ from ledgermq.dledger.rpc.link import OutgoingLink
 from ledgermq.dledger.rpc.link_server import LinkServer
 from ledgermq.dledger.rpc.security import NO_DEMANDS, PeerSecurity, names_host
 from ledgermq.dledger.rpc.wire import Wire
+from ledgermq.remoting.acl.access import Access
 from tests.support import until
 from tests.support.certificates import HOSTS, Authority
 
@@ -43,7 +45,9 @@ def secret(*words: str, **more: Any) -> Make:
     def make(authority: Authority) -> PeerSecurity:
         path = authority.folder / "-".join(words)
         path.write_text("".join(f"{word * 32}\n" for word in words))
-        return PeerSecurity(secret=SharedSecret(path), names=BROKER_NAMES, **more)
+        return PeerSecurity(
+            secret=SharedSecret(partial(read_secrets, path)), names=BROKER_NAMES, **more
+        )
 
     return make
 
@@ -56,7 +60,7 @@ def certificate(
     def make(authority: Authority) -> PeerSecurity:
         settings = TlsSettings(authority.keys(tls, name, hosts=hosts or HOSTS))
         return peer_security(
-            BrokerConfig(tls=settings, peer_needs_certificate=True, peer_auth_mode=auth)
+            BrokerConfig(tls=settings, peer_needs_certificate=True, peer_auth_mode=auth), Access()
         )
 
     return make
@@ -132,7 +136,9 @@ async def test_nodes_of_the_group_connect(
         pytest.param(secret("b"), secret("a"), "it refuses this node: n0: it has another secret"),
         pytest.param(secret("a"), nothing, "n1: it does not know the group's secret. Set peerSecr"),
         pytest.param(
-            secret("b"), secret("a", **PERMISSIVE), "n1: it has another secret. Make the files"
+            secret("b"),
+            secret("a", **PERMISSIVE),
+            "n1: it has another secret. Make peerSecretFile equal",
         ),
         pytest.param(nothing, certificate(), "it refuses this node: only TLS connections are serv"),
         pytest.param(
@@ -259,14 +265,14 @@ def test_unusable_secrets_are_named(tmp_path: Path, text: str | None, told: str)
     if text is not None:
         path.write_text(text)
     with pytest.raises(CallerError, match=told) as error:
-        SharedSecret(path)
+        SharedSecret(partial(read_secrets, path))
     assert str(path) in str(error.value)
 
 
 def test_a_secret_that_has_disappeared_stays_in_use(tmp_path: Path) -> None:
     path = tmp_path / "secret"
     path.write_text("x" * 32)
-    known = SharedSecret(path)
+    known = SharedSecret(partial(read_secrets, path))
     proofs = known.prove(b"text")
     path.unlink()
     assert known.is_proven(proofs, b"text")

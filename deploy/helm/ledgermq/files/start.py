@@ -16,6 +16,11 @@ from pathlib import Path
 
 _PREFIX = "SETTING_"
 _PEER_PORT = 40911
+# Each variable, its key in the Secret, and its key in the file.
+_INNER_CREDENTIALS = (
+    ("SERVER_PASSWORD", "serverPassword", "innerClientAuthenticationCredentials"),
+    ("ACCEPTED_SERVER_PASSWORD", "acceptedServerPassword", "innerAcceptedCredentials"),
+)
 _ESCAPES = str.maketrans({"\\": r"\\", "\n": r"\n", "\r": r"\r"})
 
 
@@ -70,22 +75,22 @@ def _credential(variable: str, key: str) -> str:
 
 def _account_settings() -> dict[str, str]:
     settings = {}
-    if "SERVER_PASSWORD" in os.environ:
-        password = _credential("SERVER_PASSWORD", "serverPassword")
-        inner = {"accessKey": "ledgermq-servers", "secretKey": password}
-        settings["innerClientAuthenticationCredentials"] = json.dumps(inner)
-        if "LEDGERMQ_ACCESS_KEY" in os.environ:
-            admin = {
-                "username": _credential("LEDGERMQ_ACCESS_KEY", "adminUser"),
-                "password": _credential("LEDGERMQ_SECRET_KEY", "adminPassword"),
-            }
-            settings["initAuthenticationUser"] = json.dumps(admin)
+    for variable, key, setting in _INNER_CREDENTIALS:
+        if variable in os.environ:
+            inner = {"accessKey": "ledgermq-servers", "secretKey": _credential(variable, key)}
+            settings[setting] = json.dumps(inner)
+    if settings and "LEDGERMQ_ACCESS_KEY" in os.environ:
+        admin = {
+            "username": _credential("LEDGERMQ_ACCESS_KEY", "adminUser"),
+            "password": _credential("LEDGERMQ_SECRET_KEY", "adminPassword"),
+        }
+        settings["initAuthenticationUser"] = json.dumps(admin)
     return settings
 
 
 def main(program: str, file: str) -> None:
     """Write `file`, and replace this process with `program`."""
-    settings = _given_settings() | _account_settings()
+    settings = {"bindAddress": "0.0.0.0"} | _given_settings() | _account_settings()
     if program == "mqbroker":
         settings |= _node_settings(settings["listenPort"])
     lines = (f"{key}={value.translate(_ESCAPES)}\n" for key, value in settings.items())

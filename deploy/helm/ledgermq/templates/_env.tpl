@@ -20,16 +20,30 @@ The server, its probes and `kubectl exec … mqadmin` share the name servers, th
     -Dtls.server.keyPath=/etc/ledgermq-tls/tls.key
     -Dtls.server.trustCertPath=/etc/ledgermq-tls/ca.crt
 {{- end }}
-{{- if $all.accounts.secretName }}
+{{- if include "ledgermq.accountsSecret" .root }}
 {{- range $variable, $key := .accounts }}
 - name: {{ $variable }}
   valueFrom:
     secretKeyRef: {name: {{ quote $all.accounts.secretName }}, key: {{ $key }}}
+{{- if eq $key "serverPassword" }}
+- name: ACCEPTED_SERVER_PASSWORD
+  valueFrom:
+    secretKeyRef: {name: {{ quote $all.accounts.secretName }}, key: acceptedServerPassword, optional: true}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if .program }}
 {{- include "ledgermq.settings" . }}
 {{- end }}
+{{- end }}
+
+{{/* The name of the Secret with the accounts, or nothing. A new release must say which it wants. */}}
+{{- define "ledgermq.accountsSecret" -}}
+{{- $name := .Values.accounts.secretName }}
+{{- if and .Release.IsInstall (not $name) }}
+  {{- fail "without accounts, every pod could read and change all messages. Set accounts.secretName to a Secret (docs/containers.md), or to \"none\" to accept that" }}
+{{- end }}
+{{- if ne (toString $name) "none" }}{{ $name | default "" }}{{ end }}
 {{- end }}
 
 {{/* The variables that files/start.py writes into the configuration file. */}}
@@ -40,10 +54,12 @@ The server, its probes and `kubectl exec … mqadmin` share the name servers, th
 {{- if $all.metrics.enabled }}
   {{- $_ := set $own "metricsPromExporterPort" 5557 }}
 {{- end }}
-{{- if and .accounts $all.accounts.secretName }}
-  {{- $_ := set $own "authenticationEnabled" $all.accounts.enforce }}
-  {{- $_ := set $own "authorizationEnabled" $all.accounts.enforce }}
-  {{- $reserved = concat $reserved (list "initAuthenticationUser" "innerClientAuthenticationCredentials") }}
+{{- if and .accounts (include "ledgermq.accountsSecret" .root) }}
+  {{- if ne .component "namesrv" }}
+    {{- $_ := set $own "authenticationEnabled" $all.accounts.enforce }}
+    {{- $_ := set $own "authorizationEnabled" $all.accounts.enforce }}
+  {{- end }}
+  {{- $reserved = concat $reserved (list "initAuthenticationUser" "innerClientAuthenticationCredentials" "innerAcceptedCredentials") }}
 {{- end }}
 {{- $plain := .values.settings | default dict }}
 {{- $secret := .values.secretSettings | default dict }}

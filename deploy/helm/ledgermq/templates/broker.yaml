@@ -92,6 +92,8 @@ settings:
   {{- end }}
   {{- if $all.peerAuth.secretName }}
   peerSecretFile: /etc/ledgermq-peer/peer.secret
+  {{- end }}
+  {{- if or $all.peerAuth.secretName (eq $all.peerAuth.mode "permissive") }}
   peerAuthMode: {{ $all.peerAuth.mode }}
   {{- end }}
 accounts: {LEDGERMQ_ACCESS_KEY: adminUser, LEDGERMQ_SECRET_KEY: adminPassword, SERVER_PASSWORD: serverPassword}

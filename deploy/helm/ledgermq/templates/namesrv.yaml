@@ -34,6 +34,10 @@ spec:
 container: namesrv
 program: mqnamesrv
 settings: {listenPort: 9876, kvConfigPath: /home/rocketmq/namesrv/kvConfig.json}
+{{- /* Only when the brokers check accounts, because they confirm the keys of operators. */}}
+{{- if .Values.accounts.enforce }}
+accounts: {SERVER_PASSWORD: serverPassword}
+{{- end }}
 ports: [{name: main, containerPort: 9876}]
 probes:
   readinessProbe: {tcpSocket: {port: main}}

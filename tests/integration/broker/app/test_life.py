@@ -107,7 +107,7 @@ main(sys.argv[1:])
 
 def test_process_ends_although_the_resolver_is_silent(tmp_path: Path) -> None:
     (tmp_path / "broker.conf").write_text(
-        "brokerIP1=127.0.0.1\nenableDLegerCommitLog=true\ndLegerGroup=G\ndLegerSelfId=n0\n"
+        "bindAddress=127.0.0.1\nenableDLegerCommitLog=true\ndLegerGroup=G\ndLegerSelfId=n0\n"
         f"dLegerPeers=n0-127.0.0.1:{reserve_port()};n1-other.example:1\n"
         f"listenPort={reserve_port(-2)}\nstorePathRootDir={tmp_path}/store\n"
     )

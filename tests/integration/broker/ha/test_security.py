@@ -63,7 +63,7 @@ async def test_a_pair_with_tls_and_certificates(pair: Pair, tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("master", "slave", "told"),
     [
-        ("a", None, "it demands a secret. Set peerSecretFile at this slave"),
+        ("a", None, "it demands a secret. Give this slave its keys or peerSecretFile"),
         ("a", "b", "the master: it has another secret"),
         (None, "a", "the master: it does not know the group's secret"),
     ],

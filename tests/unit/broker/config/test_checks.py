@@ -43,7 +43,7 @@ def problems_of(tmp_path: Path, text: str) -> list[str]:
         pytest.param("bindAddress=10.0.0", "a host name. Write one of this", id="half an address"),
         pytest.param("autoCreateTopicEnable=yes", "Write true", id="yes"),
         pytest.param("flushDiskType=sync", "Write SYNC_FLUSH", id="half a name"),
-        pytest.param("bindAddress=", "has no value. Write one", id="no address"),
+        pytest.param("brokerRole=", "has no value. Write one", id="no role"),
     ],
 )
 def test_unreadable_value_explains_the_mistake(tmp_path: Path, line: str, says: str) -> None:

@@ -125,6 +125,7 @@ def test_other_defaults_than_those_of_rocketmq_are_listed_as_differences() -> No
     differences = (ROOT / "docs" / "reference" / "differences.md").read_text()
     assert [key for key in others if f"`{key}" not in differences] == []
     assert others == {
+        "bindAddress",
         "flushDiskType",
         "enablePropertyFilter",
         "inSyncReplicas",

@@ -33,6 +33,9 @@ class Machine:
     def has_address(self, ip: str) -> bool:
         return ip in {"10.0.0.7", "127.0.0.1", "0.0.0.0"}
 
+    def is_elsewhere(self, host: str) -> bool:
+        return host.startswith("10.") and not self.has_address(host)
+
     def port_trouble(self, ip: str, port: int) -> str:
         self.asked.add((ip, port))
         return self.taken.get(port, "")

@@ -13,8 +13,10 @@ CERTIFICATES = "tls.server.mode=enforcing\ntls.server.need.client.auth=require\n
 @pytest.mark.parametrize(
     ("text", "ports"),
     [
-        pytest.param("", ["10912 (haListenPort)"], id="slaves of a master"),
-        pytest.param("haListenPort=7\n", ["7 (haListenPort)"], id="at another port"),
+        pytest.param("", [], id="a derived secret"),
+        pytest.param(
+            "haListenPort=7\npeerAuthMode=permissive\n", ["7 (haListenPort)"], id="at another port"
+        ),
         pytest.param(SECRET, [], id="a secret"),
         pytest.param(SECRET + "peerAuthMode=permissive\n", ["10912 (haListenPort)"], id="not yet"),
         pytest.param("peerNeedsCertificate=true\n", [], id="certificates of peers"),
@@ -42,7 +44,7 @@ def test_ports_that_accounts_do_not_protect(tmp_path: Path, text: str, ports: li
 
 def test_the_port_of_a_groups_nodes(tmp_path: Path) -> None:
     peers = "dLegerPeers=n0-10.0.0.1:40911;n1-10.0.0.2:40911;n2-10.0.0.3:40911\nnamesrvAddr=a:1\n"
-    _, [warning] = load(tmp_path, f"aclEnable=true\n{peers}")
+    _, [warning] = load(tmp_path, f"aclEnable=true\npeerAuthMode=permissive\n{peers}")
     assert (
         "port 40911 (dLegerPeers): any host that reaches it can read and change the log" in warning
     )

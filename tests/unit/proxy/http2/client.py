@@ -235,9 +235,15 @@ class Wire:
         self._rest = b""
 
     @classmethod
-    async def dial(cls, port: int, tls: ssl.SSLContext | None = None, hello: bytes = HELLO) -> Self:
+    async def dial(
+        cls,
+        port: int,
+        tls: ssl.SSLContext | None = None,
+        hello: bytes = HELLO,
+        host: str = "127.0.0.1",
+    ) -> Self:
         """Connect and begin."""
-        wire = cls(*await asyncio.open_connection("127.0.0.1", port, ssl=tls))
+        wire = cls(*await asyncio.open_connection(host, port, ssl=tls))
         wire.say(hello)
         return wire
 

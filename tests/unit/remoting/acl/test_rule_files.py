@@ -201,7 +201,7 @@ def test_a_server_without_access_control_signs_all_the_same(tmp_path: Path) -> N
 
 
 def test_a_start_warns_about_open_ports_and_known_secrets(tmp_path: Path) -> None:
-    assert "aclEnable=true" in Access().warnings("0.0.0.0", 10911)[0]
+    assert "set up accounts" in Access().warnings("0.0.0.0", 10911)[0]
     assert Access().warnings("127.0.0.1", 10911) == []
     conf = write_rules(tmp_path, RULES.replace(APP.secret_key, "12345678"))
     (warning,) = Access.read(conf, enabled=True).warnings("0.0.0.0", 10911)
