@@ -127,6 +127,9 @@ def test_units_differ_only_in_program_and_folders() -> None:
     for other in others:
         differ = {key for key in other if first.get(key) != other[key]}
         assert differ <= {"ExecStart", "StateDirectory", "LogsDirectory", "WorkingDirectory",
-                          "Environment", "TimeoutStopSec"}  # fmt: skip
-        # The proxy changes no configuration files.
-        assert set(first) - set(other) <= {"ReadWritePaths"}
+                          "Environment", "TimeoutStopSec", "ExecStartPre"}  # fmt: skip
+        # The proxy changes no configuration files, and the dashboard serves no other machine.
+        assert set(first) - set(other) <= {"ReadWritePaths", "ExecStartPre"}
+    for service in (first, *others):
+        if "dashboard" not in str(service["ExecStart"]):
+            assert "--check-access" in str(service["ExecStartPre"])

@@ -132,7 +132,7 @@ def test_h_has_examples_of_both_kinds_of_broker(capsys: pytest.CaptureFixture[st
 
 def test_check_finds_no_mistakes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     conf = tmp_path / "broker.conf"
-    conf.write_text(f"namesrvAddr=10.0.0.8:9876\nlistenPort={reserve_port(-2, 1)}\n")
+    conf.write_text(f"namesrvAddr=127.0.0.1:9876\nlistenPort={reserve_port(-2, 1)}\n")
     assert run(capsys, "--check", "-c", str(conf)) == (0, [f"{conf}: no mistakes"], [])
 
 

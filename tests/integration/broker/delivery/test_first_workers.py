@@ -1,5 +1,7 @@
 """A topic's first worker gets all its messages, unless it names a start."""
 
+import asyncio
+
 import pytest
 
 from ledgermq import Consumer, PullConsumer, SimpleConsumer
@@ -64,6 +66,7 @@ async def test_a_later_group_and_a_written_latest_skip_them(deploy, kind, other)
 
 async def test_the_lag_of_a_new_group_follows_the_start_of_its_last_member(deploy):
     sent = await deploy.send("a a")
+    await asyncio.sleep(0.005)  # "latest" includes the millisecond of the first subscription
     for start, expected in ("earliest", len(sent)), ("latest", 0):
         async with SimpleConsumer("G", "T", deploy.where, start=start):
             pass
