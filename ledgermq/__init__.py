@@ -13,7 +13,8 @@ Send, and receive in a loop:
 
 `Admin` creates topics and shows how far groups are, `PullConsumer` reads at your own pace, and
 `ledgermq.sync` has the same classes without asyncio. All errors are a `ClientError`. The name
-server comes from `nameserver=`, else from $NAMESRV_ADDR, else it is localhost:9876.
+server comes from `nameserver=`, else from $NAMESRV_ADDR, else from the file that
+$LEDGERMQ_PROFILE names, else it is localhost:9876.
 """
 
 from importlib import import_module

@@ -32,6 +32,7 @@ from typing import Any, TypeVar, overload
 from ledgermq import Consumer, ConsumerStats, SimpleConsumer, sync
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.client.arguments import to_seconds
+from ledgermq.client.profile import profile_ignored
 from ledgermq.client.routing.nameservers import TEST_CLUSTERS
 from ledgermq.errors import InvalidArgument, WrongType
 from ledgermq.local import Cluster as Processes
@@ -348,9 +349,12 @@ class Cluster:
 def _test_cluster(conf: str, *, grpc: bool, toxiproxy: bool) -> Iterator[Processes]:
     program = find_toxiproxy(None, lambda _: None, may_build=True) if toxiproxy else None
     client_links = toxiproxy and not link_host_problem()
-    with temporary_cluster(
-        conf, grpc=grpc, toxiproxy=program, client_links=client_links
-    ) as processes:
+    with (
+        profile_ignored(),
+        temporary_cluster(
+            conf, grpc=grpc, toxiproxy=program, client_links=client_links
+        ) as processes,
+    ):
         TEST_CLUSTERS.add(address := processes.settings.name_server)
         try:
             yield processes
@@ -362,7 +366,7 @@ class cluster:
     """Starts a cluster for a block, `async with` or `with`, and ends it for certain.
 
     While NAMESRV_ADDR has its address, a client without `nameserver=` starts there, also if the
-    variable named a real cluster at the client's creation.
+    variable named a real cluster at the client's creation. The block runs without LEDGERMQ_PROFILE.
 
     Args:
         conf: configuration of all brokers, for example {"autoCreateTopicEnable": "false"}.

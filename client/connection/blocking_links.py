@@ -165,7 +165,7 @@ class BlockingLinks:
         # gevent and eventlet belong to one thread of the system.
         self.is_enabled = (tls is None or tls.is_required) and socket.socket.__module__ == "socket"
         self.by_address: dict[str, BlockingLink] = {}
-        self._tls = tls
+        self.tls = tls
         self._lock = threading.Lock()
         self._borrower: int | None = None
         self._sends = 0
@@ -202,7 +202,7 @@ class BlockingLinks:
             if not old.is_usable:
                 self.by_address.pop(known).close()
         try:
-            link = BlockingLink(address, main, self._tls, min(timeout_ms, _MAX_CONNECT_MS))
+            link = BlockingLink(address, main, self.tls, min(timeout_ms, _MAX_CONNECT_MS))
         except OSError as e:
             log.debug("no second connection to %s, the event loop sends: %s", address, e)
             self.pause()

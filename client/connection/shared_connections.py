@@ -74,7 +74,7 @@ class SharedConnections:
         self._on_silent = on_silent
         self._groups = groups
         self._keys = keys
-        self._tls = tls
+        self.tls = tls
         self._pool: _Pool | None = None
         # The servers that this client has connected to.
         self._addresses: set[str] = set()
@@ -85,7 +85,7 @@ class SharedConnections:
         if self._pool is None:
             self.groups = self._groups() if self._groups else ()
             known = _known.pools if self._groups else ()
-            settings = asyncio.get_running_loop(), self._keys, self._tls
+            settings = asyncio.get_running_loop(), self._keys, self.tls
             self._pool = next((p for p in known if p.takes(self.groups, settings)), None)
             if self._pool is None:
                 self._pool = _Pool(settings)

@@ -58,6 +58,10 @@ class Transport:
         self._pid = 0
         self._closed = False
 
+    def use_tls(self, tls: ClientTls | None) -> None:
+        """Replace the TLS context, before the first connection."""
+        self.tls = self.links.tls = self._client.tls = tls
+
     def open(self) -> None:
         """Bind the client to this process and to the running event loop.
 

@@ -21,6 +21,7 @@ from ledgermq.client.errors import (
     TopicNotFound,
     WrongType,
 )
+from ledgermq.client.profile import PROFILE_VARIABLE, profile_name_servers
 from ledgermq.remoting.bodies.lite import LEFT_NEXT_STEP, LEFT_WITH
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -90,7 +91,7 @@ class NameServers:
     Args:
         transport: sends the requests.
         configured: "host:port;…", a list of addresses, or the "http://…" URL of an endpoint that
-            returns such a text; None means $NAMESRV_ADDR, else localhost:9876.
+            returns such a text; None means $NAMESRV_ADDR, else the profile's, else localhost:9876.
         fetch: returns the text at a URL within a timeout in seconds; runs in a thread.
     """
 
@@ -111,6 +112,8 @@ class NameServers:
         self._at_creation = os.environ.get(ENVIRONMENT_KEY)
         if configured is not None:
             self._use(_joined(configured), "nameserver=")
+        elif not self._at_creation and (of_profile := profile_name_servers()):
+            self._use(of_profile, f"namesrvAddr of ${PROFILE_VARIABLE}")
         else:
             unset = f"the default: neither nameserver= nor ${ENVIRONMENT_KEY} is set"
             self._use(DEFAULT_ADDRESS, unset)

@@ -22,6 +22,7 @@ from ledgermq.client.admin.session import DEFAULT_TIMEOUT_MS, Session
 from ledgermq.client.arguments import DEFAULT_ADDRESS, name_servers
 from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import AdminError, ClientError
+from ledgermq.client.profile import PROFILE_VARIABLE, profile_name_servers
 from ledgermq.process.event_loop import PlainLoop
 from ledgermq.process.printable import printable
 
@@ -137,7 +138,7 @@ def _shared_options(*, modifies: bool, asks: bool) -> Iterator[Callable[[Any], A
         show_envvar=True,
         metavar="HOST:PORT",
         help="Name servers, joined by ';', or the http:// URL of an address server."
-        f" Default: {DEFAULT_ADDRESS}.",
+        f" Default: those of ${PROFILE_VARIABLE}, else {DEFAULT_ADDRESS}.",
     )
     yield JSON_OPTION
     if asks:
@@ -180,10 +181,16 @@ def _filled(question: str, options: dict[str, Any]) -> str:
     return printable(question.format(**texts))
 
 
-def _name_servers(text: str) -> list[str]:
-    """Return the name servers in -n, or those of the address server that it or JAVA_OPT names."""
+def find_name_servers(text: str) -> list[str]:
+    """Return the name servers in -n or the profile, or those of an address server.
+
+    -n, JAVA_OPT or the profile may name that server.
+    """
+    source = "-n or NAMESRV_ADDR"
+    if not text and ADDRESS_SERVER_DOMAIN not in os.environ:
+        text, source = profile_name_servers(), f"namesrvAddr of ${PROFILE_VARIABLE}"
     if not text.startswith(URL_SCHEMES) and (text or ADDRESS_SERVER_DOMAIN not in os.environ):
-        return name_servers(text or DEFAULT_ADDRESS, "-n or NAMESRV_ADDR")
+        return name_servers(text or DEFAULT_ADDRESS, source)
     from ledgermq.base.net.address_server import fetch  # noqa: PLC0415 (slow, rarely needed)
 
     try:
@@ -210,7 +217,7 @@ def _run(
     for word in context.args:
         warn(f"{word!r} belongs to no option of {context.info_name} and has no effect")
     with reported_errors(), asyncio.Runner(loop_factory=PlainLoop) as runner:
-        common = CommonOptions(_name_servers(namesrv_addr), as_json)
+        common = CommonOptions(find_name_servers(namesrv_addr), as_json)
         if watch_s is None:
             runner.run(function(common, **options))
         else:

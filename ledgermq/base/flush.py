@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import tempfile
 from pathlib import Path
 
 # The file system has no F_FULLFSYNC, for example a network share. SQLite falls back to fsync after
@@ -53,3 +54,28 @@ def replace_durably(fresh: Path, path: Path) -> None:
     """
     fresh.replace(path)
     flush_folder(path.parent)
+
+
+def write_durably(
+    path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None
+) -> None:
+    """Replace a file in one step. It never has another mode or owner, and no link is followed.
+
+    Args:
+        owner: the ids of a user and a group; by default those of this process.
+
+    Raises:
+        OSError: the file cannot be written; it is unchanged.
+    """
+    fd, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    try:
+        with os.fdopen(fd, "wb") as file:
+            if owner:
+                os.fchown(fd, *owner)
+            os.fchmod(fd, mode)
+            file.write(data)
+            file.flush()
+            flush_to_disk(fd)
+        replace_durably(Path(name), path)
+    finally:
+        Path(name).unlink(missing_ok=True)

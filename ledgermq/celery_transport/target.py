@@ -1,5 +1,6 @@
 """Reads the cluster and the transport options from a Kombu connection."""
 
+import os
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -7,7 +8,10 @@ from typing import Any, Final, Self
 
 from kombu.utils.url import parse_url
 
+from ledgermq.client.arguments import name_servers
 from ledgermq.client.errors import InvalidArgument
+from ledgermq.client.profile import profile_name_servers
+from ledgermq.client.routing.nameservers import ENVIRONMENT_KEY
 
 SCHEMES: Final = ("ledgermq", "ledgermqs")
 DEFAULT_PORT: Final = 9876
@@ -152,9 +156,15 @@ def _virtual_host(connection: Any) -> str:
 
 
 def _name_servers(connection: Any) -> set[str]:
-    """Return all addresses of "ledgermq://a;ledgermq://b"; Kombu would use one at a time."""
+    """Return all addresses of "ledgermq://a;ledgermq://b"; Kombu would use one at a time.
+
+    A URL without a host stands for the cluster of the other clients.
+    """
     found = {(connection.hostname, connection.port)}
     found |= {(parts["hostname"], parts["port"]) for parts in _urls(connection)}
+    is_unnamed = found <= {(None, None), (None, DEFAULT_PORT)}
+    if is_unnamed and (named := os.environ.get(ENVIRONMENT_KEY) or profile_name_servers()):
+        return set(name_servers(named, f"${ENVIRONMENT_KEY} or the profile"))
     return {f"{host or 'localhost'}:{port or DEFAULT_PORT}" for host, port in found}
 
 

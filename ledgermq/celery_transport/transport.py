@@ -63,6 +63,11 @@ class Transport(virtual.Transport):
         self._hub: Any = None
         self._hub_pid = 0
 
+    @property
+    def default_connection_params(self) -> dict[str, int]:
+        """Kombu would add the host "localhost", which hides that a URL has none."""
+        return {"port": DEFAULT_PORT}
+
     @override
     def driver_version(self) -> str:
         return __version__

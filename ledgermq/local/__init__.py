@@ -18,6 +18,7 @@ where a process has ended. The processes survive the program unless `stop` is ca
 Each folder has one job. `machine` handles processes and ports, and `toxiproxy` that server.
 `cluster` lays out, starts and watches a cluster, with or without proxies. `faults` breaks it, and
 `load` sends checked messages. `commands` has the commands, and `chaos` the runs with a report.
+`drill` tests the failover of any cluster, and `setup` deploys one on other machines.
 """
 
 from .cluster import Cluster, Killed

@@ -160,7 +160,7 @@ def chaos(
     if not workers and (needing := [kind for kind in kinds if kind in OF_WORKERS]):
         raise WrongArgumentError(f"--only '{needing[0]}' has no victim. Name one with --worker.")
     server = _toxiproxy_for(kinds, toxiproxy)
-    _prepare_folder(out)
+    prepare_folder(out)
     chosen = _OF_CLUSTER if no_program_faults else kinds or None
     plan = Plan(command, seed, faults, chosen, server, expected, workers, check, time_limit, setup)
     if seeds > 1:
@@ -298,7 +298,7 @@ def _shrink(
     return f"Smallest set of faults that still fails{limit}: {names}. Again: {smallest.again}"
 
 
-def _prepare_folder(out: Path) -> None:
+def prepare_folder(out: Path) -> None:
     """Fail before the run if the report cannot be written."""
     try:
         out.mkdir(parents=True, exist_ok=True)

@@ -5,11 +5,26 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+import click
+
+from ledgermq.base.net.addresses import split_address, without_brackets
+from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.tls.settings import FILE_VARIABLE
+from ledgermq.client.profile import PROFILE_VARIABLE, profile_ignored, profile_name_servers
+from ledgermq.client.routing.nameservers import ENVIRONMENT_KEY
 from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.settings import Settings, from_environment
-from ledgermq.local.cluster.typed import next_command
+from ledgermq.local.cluster.settings import LOCAL_HOST, Settings, from_environment
+from ledgermq.local.cluster.typed import next_command, program
 from ledgermq.local.errors import NotRunningError
+
+LOCAL_NAMES = frozenset({LOCAL_HOST, "localhost", "::1"})
+NAME_SERVERS_HELP = (
+    "Name servers, joined by ';'. Default: $NAMESRV_ADDR, else those of $LEDGERMQ_PROFILE, else the"
+    " local cluster."
+)
+name_servers_option = click.option(
+    "-n", "--namesrvAddr", "name_server", metavar="HOST:PORT", help=NAME_SERVERS_HELP
+)
 
 
 def wanted_settings() -> Settings:
@@ -39,8 +54,60 @@ def running_cluster() -> Cluster:
     """
     cluster = Cluster(stored_settings())
     if not cluster.running():
-        start_it = next_command(cluster.settings, "start", cluster.settings.deployment)
-        raise NotRunningError(f"Nothing runs in {cluster.settings.folder}. Start it: {start_it}")
+        raise NotRunningError(nothing_runs(cluster.settings))
+    return cluster
+
+
+def nothing_runs(settings: Settings) -> str:
+    """Return the text for a command that needs a local cluster, and finds none."""
+    start_it = next_command(settings, "start", settings.deployment)
+    return (
+        f"Nothing runs in {settings.folder}, and this command needs a local cluster. Start it:"
+        f" {start_it}\nFor a deployed cluster, use {program('ledgermq')} drill or"
+        f" {program('mqadmin')} groupStatus, with -n or ${PROFILE_VARIABLE}."
+    )
+
+
+def chosen_name_servers(given: str | None) -> tuple[str, Settings]:
+    """Return the name servers of a command that works on any cluster, and the local settings.
+
+    They are those given, else of the environment, else of the profile, else "". For the local
+    cluster, the clients get its TLS file; with "" they also ignore the profile.
+    """
+    settings = wanted_settings().stored()
+    addresses = given or os.environ.get(ENVIRONMENT_KEY, "")
+    if not addresses and (of_profile := profile_name_servers()):
+        return of_profile, settings
+    if addresses and not is_name_server_of(settings, addresses):
+        return addresses, settings
+    if not addresses:
+        click.get_current_context().with_resource(profile_ignored())
+    return addresses, with_tls_file(settings)
+
+
+def is_name_server_of(settings: Settings, addresses: str) -> bool:
+    """Whether all of these addresses are those of the local cluster's name server."""
+    hosts = {without_brackets(settings.host)}
+    if settings.bind_address in {*LOCAL_NAMES, *EVERY_ADDRESS}:
+        hosts |= LOCAL_NAMES
+    places = [split_address(text.strip()) for text in addresses.split(";") if text.strip()]
+    return bool(places) and all(
+        place and place[0].lower() in hosts and place[1] == settings.namesrv_port
+        for place in places
+    )
+
+
+def local_cluster_for_load(settings: Settings) -> Cluster:
+    """Return the running local cluster, for a command that has no name servers.
+
+    Raises:
+        NotRunningError: none of its processes runs.
+    """
+    if not (cluster := Cluster(settings)).running():
+        raise NotRunningError(
+            f"Nothing runs in {settings.folder}. Name a cluster with -n or ${PROFILE_VARIABLE}, or"
+            f" start a local one: {next_command(settings, 'start', settings.deployment)}"
+        )
     return cluster
 
 

@@ -173,11 +173,15 @@ def latency(words: tuple[str, ...], group: str) -> None:
         _tell_heal(cluster)
 
 
+def duration_ms(text: str) -> int | None:
+    """Read a time with its unit, such as 400ms or 1.5s; None if it is none."""
+    found = _DURATION.fullmatch(text)
+    return round(float(found[1] or 0) * (1000 if found[2] == "s" else 1)) if found else None
+
+
 def _delay_ms(text: str) -> int:
-    if found := _DURATION.fullmatch(text):
-        ms = round(float(found[1] or 0) * (1000 if found[2] == "s" else 1))
-        if ms <= network.MAX_DELAY_MS:
-            return ms
+    if (ms := duration_ms(text)) is not None and ms <= network.MAX_DELAY_MS:
+        return ms
     raise WrongArgumentError(
         f"'{text}' is not a delay of up to {network.MAX_DELAY_MS // 1000} s. Give it last, with its"
         " unit, such as 400ms or 1.5s."

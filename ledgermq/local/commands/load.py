@@ -8,18 +8,24 @@ from contextlib import contextmanager, suppress
 
 import click
 
+from ledgermq.base.net.addresses import without_password
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.state import look
 from ledgermq.local.errors import TrialError
-from ledgermq.local.load import Counts, Load, Shape
+from ledgermq.local.load import CHECK_S, Counts, Load, Shape, own_topic
 
-from .current import quiet_clients, running_cluster, stored_settings
+from .current import (
+    chosen_name_servers,
+    local_cluster_for_load,
+    name_servers_option,
+    quiet_clients,
+    stored_settings,
+)
 
 TOPIC = "ledgermq-load"
 _MAX_LOADS = 8
 _SHOW_S = 1.0
-# The consumer of a load may need to find a new leader, and to take its queues again.
-_CHECK_S, _CHECK_WITHOUT_LEADER_S = 45.0, 1.0
+_CHECK_WITHOUT_LEADER_S = 1.0
 
 
 @contextmanager
@@ -52,20 +58,27 @@ def finish(cluster: Cluster, running: Load) -> tuple[Counts, bool]:
     works = all(map(state.has_majority, cluster.groups))
     if not cluster.settings.has_group:
         works = all(map(cluster.works, cluster.brokers))
-    return running.check(_CHECK_S if works else _CHECK_WITHOUT_LEADER_S), works
+    return running.check(CHECK_S if works else _CHECK_WITHOUT_LEADER_S), works
 
 
 @click.command()
-def load() -> None:
+@name_servers_option
+@click.option(
+    "-c", "--clusterName", "cluster", metavar="NAME",
+    help="The cluster for its topic, if the name servers have several.",
+)  # fmt: skip
+def load(name_server: str | None, cluster: str | None) -> None:
     """Send and consume until Ctrl-C, and count the messages; exit with 1 if one is lost."""
-    cluster = running_cluster()
+    addresses, settings = chosen_name_servers(name_server)
     quiet_clients()
-    with own_load(cluster) as (running, topic):
-        click.echo(f"Sending to the topic {topic}, and consuming it. Ctrl-C ends it.")
-        with suppress(KeyboardInterrupt):
-            _show(running)
-        click.echo(f"{_clear()}Waiting for the last messages ...")
-        counts, works = finish(Cluster(stored_settings()), running)
+    if addresses:
+        with own_topic(addresses, TOPIC, cluster) as shape, Load(addresses, shape) as running:
+            _run(running, f"{shape.topic} at {without_password(addresses)}")
+            counts, works = running.check(CHECK_S), True
+    else:
+        with own_load(local_cluster_for_load(settings)) as (running, topic):
+            _run(running, topic)
+            counts, works = finish(Cluster(stored_settings()), running)
     click.echo(_figures(counts))
     if counts.lost:
         raise TrialError(f"{counts.lost:,} acknowledged messages are lost.")
@@ -74,12 +87,19 @@ def load() -> None:
     if counts.awaited and works:
         cause = running.problem or "their queues have them"
         raise TrialError(
-            f"After {_CHECK_S:.0f} s the consumer lacks {counts.awaited:,} messages: {cause}"
+            f"After {CHECK_S:.0f} s the consumer lacks {counts.awaited:,} messages: {cause}"
         )
     if counts.awaited:
         click.echo(f"Not checked: {counts.awaited:,}, because a broker group does not work now.")
     else:
         click.echo("Nothing is lost.")
+
+
+def _run(running: Load, topic: str) -> None:
+    click.echo(f"Sending to the topic {topic}, and consuming it. Ctrl-C ends it.")
+    with suppress(KeyboardInterrupt):
+        _show(running)
+    click.echo(f"{_clear()}Waiting for the last messages ...")
 
 
 def _show(running: Load) -> None:

@@ -15,7 +15,7 @@ from ledgermq.local.cluster.state import NodeState, State, look
 from ledgermq.local.errors import NotRunningError
 from ledgermq.local.machine import processes
 
-from .current import stored_settings
+from .current import nothing_runs, stored_settings
 
 _WATCH_S = 1.0
 _LINE = "{:<15} {:<15} {:<8} {:<6} {:<7} {:<5} {:<8} {:<10} {}"
@@ -59,14 +59,17 @@ def print_status(cluster: Cluster, *, as_json: bool = False, clears: bool = Fals
     leaders = [leader.node for group in cluster.groups if (leader := first.leader(group))]
     responding = [each.node for each in first.nodes.values() if each.status]
     state = look(cluster, sorted(responding, key=leaders.__contains__))
-    rows = rows_of(cluster, state)
+    rows = rows_of(cluster, state) if cluster.settings.run.is_dir() else []
     if clears:
         click.clear()
     if as_json:
         click.echo(json.dumps([row._asdict() for row in rows]))
-    else:
+    elif rows:
         click.echo("\n".join(_LINE.format(*c).rstrip() for c in (_TITLES, *map(_cells, rows))))
-    if cluster.settings.has_group and not as_json and any(row.pid for row in rows):
+    if not any(row.pid for row in rows):
+        click.echo(nothing_runs(cluster.settings), err=True)
+        return False
+    if cluster.settings.has_group and not as_json:
         for group in (group for group in cluster.groups if not state.has_majority(group)):
             click.echo(no_leader(cluster.settings, state, group), err=True)
     return all(row.pid for row in rows)

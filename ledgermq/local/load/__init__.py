@@ -1,6 +1,7 @@
 """The checked load: it sends numbered messages, and counts those that arrive or are lost."""
 
-from .load import Load, Shape
+from .load import CHECK_S, Load, Shape
+from .own_topic import own_topic
 from .tally import Counts
 
-__all__ = ["Counts", "Load", "Shape"]
+__all__ = ["CHECK_S", "Counts", "Load", "Shape", "own_topic"]

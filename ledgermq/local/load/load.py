@@ -21,6 +21,8 @@ from .checking import by_queue, read_back
 from .pace import Pace
 from .tally import Counts, Place, Tally
 
+# The time for a check: the consumer may need to find a new leader, and to take its queues again.
+CHECK_S = 45.0
 _RETRY_S, _POLL_S = 0.2, 0.02
 # A message that the consumer lacks for so long is looked up in its queue.
 _LATE_S, _MOST_LOOKED_UP = 5.0, 10_000
@@ -53,12 +55,18 @@ class Shape:
     key: str | None = None
     body: Callable[[int], str] | None = None
 
+    @property
+    def consumer_group(self) -> str:
+        """The group of its consumer."""
+        return "ledgermq-" + self.topic.lower().removeprefix("ledgermq-")
+
 
 class Load:
     """Sends, and perhaps consumes, within a `with` block; it retries after every error.
 
     Args:
         on_send: it gets the number of each send, its result or None, and its seconds.
+        on_arrival: it is called when the consumer gets a message for the first time.
 
     Attributes:
         problem: why the last send has failed; "" after one has succeeded.
@@ -69,8 +77,9 @@ class Load:
         name_servers: str,
         shape: Shape,
         on_send: Callable[[int, SendResult | None, float], None] | None = None,
+        on_arrival: Callable[[], None] = lambda: None,
     ) -> None:
-        self.problem = ""
+        self.problem, self._on_arrival = "", on_arrival
         self._name_servers, self._shape, self._on_send = name_servers, shape, on_send
         # Earlier loads have left their messages in the topic.
         self._prefix = f"{secrets.token_hex(4)} ".encode()
@@ -204,11 +213,11 @@ class Load:
         """Receive the messages, and look up those that are late."""
 
         async def receive(message: MessageExt) -> None:
-            if (number := self._number_of(message.body)) is not None:
-                self._tally.receive(number)
+            number = self._number_of(message.body)
+            if number is not None and self._tally.receive(number):
+                self._on_arrival()
 
-        topic = self._shape.topic
-        group = "ledgermq-" + topic.lower().removeprefix("ledgermq-")
+        topic, group = self._shape.topic, self._shape.consumer_group
         async with Consumer(group, topic, self._name_servers, start="earliest") as consumer:
             receiving = asyncio.create_task(consumer.run(receive))
             try:

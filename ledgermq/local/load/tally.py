@@ -76,8 +76,8 @@ class Tally:
         else:
             self.awaited[number] = place
 
-    def receive(self, number: int) -> None:
-        """Note an arrival."""
+    def receive(self, number: int) -> bool:
+        """Note an arrival; return whether it is the first one of this message."""
         if self.awaited.pop(number, None) or number in self._lost:
             self._lost.discard(number)
             self._received += 1
@@ -85,6 +85,8 @@ class Tally:
             self._unsure[number] = True
         else:
             self._repeated += 1
+            return False
+        return True
 
     def lose(self, number: int) -> None:
         """Note that a working broker group does not have an acknowledged message."""

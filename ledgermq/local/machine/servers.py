@@ -29,7 +29,7 @@ class Server:
     """A server, asked over one connection; a new one each time would occupy many ports.
 
     `tls` encrypts it if the server takes nothing else, and `keys` sign the requests; by default
-    those of the environment.
+    those of the environment, but never of a profile: that is for another cluster.
     """
 
     def __init__(
@@ -38,7 +38,7 @@ class Server:
         self._address = address
         try:
             self._keys = keys or find_credentials()
-            self._tls = tls or encryption(None)
+            self._tls = tls or encryption(None, uses_profile=False)
         except LedgerMQError as e:
             raise TrialError(str(e)) from e
         self._socket: socket.socket | None = None

@@ -3,7 +3,7 @@
 import hmac
 import os
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
@@ -121,12 +121,14 @@ def is_signed(secret_key: str, fields: Mapping[str, str], body: bytes) -> bool:
 
 
 def find_credentials(
-    access_key: str | None = None, secret_key: str | None = None
+    access_key: str | None = None,
+    secret_key: str | None = None,
+    of_profile: Callable[[], Credentials | None] = lambda: None,
 ) -> Credentials | None:
     """Return the keys to sign with: those given, else of the environment, else of a file.
 
-    The file is the one that $LEDGERMQ_KEY_FILE names, else $ROCKETMQ_HOME/conf/tools.yml if it
-    exists.
+    The file is the one that $LEDGERMQ_KEY_FILE names, else a client's profile, else
+    $ROCKETMQ_HOME/conf/tools.yml if it exists.
 
     Raises:
         CallerError: one of the two keys is missing, or the file cannot be read.
@@ -143,6 +145,8 @@ def find_credentials(
             raise CallerError(f"{source}: one of the two is missing. Set both, or none")
     if named := env.get(KEY_FILE_VARIABLE):
         return read_keys(Path(named))
+    if keys := of_profile():
+        return keys
     tools = Path(env["ROCKETMQ_HOME"]) / _TOOLS_FILE if env.get("ROCKETMQ_HOME") else None
     return read_keys(tools) if tools is not None and tools.is_file() else None
 

@@ -296,6 +296,36 @@ class ProgramRecord:
 
 
 @dataclass(slots=True)
+class DrillRecord:
+    """What `ledgermq drill` has found, besides the sends and terms of its run.
+
+    Attributes:
+        leader, term: before the fault.
+        new_leader, new_term: after it; "" and 0 if the broker group had no leader.
+        limit_ms: the longest pause that passes; None for any.
+        arrivals_ns: time of each first delivery, ascending.
+        caught_up_ns: when the old leader had caught up; 0 if it has not.
+        problems: what did not recover in time.
+        warnings: what does not change the verdict.
+    """
+
+    cluster: str
+    broker_group: str
+    leader: str
+    term: int
+    limit_ms: int | None = None
+    new_leader: str = ""
+    new_term: int = 0
+    arrivals_ns: list[int] = field(default_factory=list)
+    caught_up_ns: int = 0
+    lost: int = 0
+    repeated: int = 0
+    failed_sends: int = 0
+    problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+@dataclass(slots=True)
 class RunRecord:
     """One run.
 
@@ -310,6 +340,7 @@ class RunRecord:
         violations: violations found by the checker.
         again: the command that repeats the same faults.
         program: the user's program that ran meanwhile.
+        drill: the run is one of `ledgermq drill`, and has no seed.
         shift_ns: see `clock_shift_ns`.
         send_error: the error of the last send; "" if it was acknowledged.
         terms: the terms that had a leader, each with that node and the time of its election.
@@ -330,10 +361,21 @@ class RunRecord:
     violations: list[str] = field(default_factory=list)
     again: str = ""
     program: ProgramRecord | None = None
+    drill: DrillRecord | None = None
     shift_ns: int = field(default_factory=clock_shift_ns)
     send_error: str = ""
     terms: dict[int, LeaderSeen] = field(default_factory=dict)
     slowest_sends: dict[tuple[int, bool], SendSeen] = field(default_factory=dict)
+
+    @property
+    def title(self) -> str:
+        """Its name in the report."""
+        return f"Drill of {self.drill.broker_group}" if self.drill else f"Run {self.seed:#x}"
+
+    def note_term(self, term: int, node: str, begun_ns: int) -> None:
+        """Note a broker's report of a term; the earliest time is the most exact one."""
+        begun = LeaderSeen(begun_ns, node)
+        self.terms[term] = min(begun, self.terms.get(term, begun))
 
     def with_send_error(self, text: str) -> str:
         """Add the error of the sends to a text, if they fail."""

@@ -4,8 +4,9 @@ import json
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from . import drill_verdict
 from .figures import MS, Figures, Outages, S, end_ns, figures, leader_changes, many, outage_ms
-from .record import RunRecord
+from .record import DrillRecord, RunRecord
 from .report_program import (
     audit_tables,
     facts,
@@ -16,7 +17,7 @@ from .report_program import (
     program_json,
 )
 from .timeline import escaped, timeline_svg
-from .verdict import PASSED, verdict_text
+from .verdict import FAILED, PASSED, verdict_text
 
 # Size of the picture of one kind's outages, in px.
 STRIP_WIDTH, STRIP_HEIGHT = 260, 18
@@ -88,17 +89,22 @@ def as_json(records: Sequence[RunRecord]) -> dict[str, object]:
 def as_html(records: Sequence[RunRecord]) -> str:
     """Return the HTML page."""
     found = figures(records)
-    wrong = found.violations > 0
+    wrong, title = found.violations > 0, f"Chaos: {many(found.violations, 'violation')}"
+    header = _verdict(found, records)
+    if records and (drill := records[0].drill):
+        word, reasons = drill_verdict.verdict(records[0], drill)
+        wrong, title = word == FAILED, escaped(f"{records[0].title}: {word}")
+        header = _drill_header(records[0], drill, word, reasons)
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width,initial-scale=1">',
-        f"<title>Chaos: {many(found.violations, 'violation')}</title>",
+        f"<title>{title}</title>",
         f"<style>{STYLE}</style></head>",
         f'<body class="{"wrong" if wrong else "right"}">',
-        *_verdict(found, records),
+        *header,
         # Beside a user's program, its own run matters more than the probe's figures.
         *(line for record in records if record.program for line in _run(record)),
-        *_by_kind(found.outages),
+        *_by_kind(() if any(record.drill for record in records) else found.outages),
         *(line for record in records if not record.program for line in _run(record)),
         "</body></html>\n",
     ]
@@ -132,6 +138,7 @@ def _run_json(record: RunRecord) -> dict[str, object]:
             }
             for fault in record.faults
         ],
+        "drill": record.drill and drill_verdict.drill_json(record, record.drill),
         "program": record.program and program_json(record, record.program),
     }
 
@@ -186,6 +193,20 @@ def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
     yield "</header>"
 
 
+def _drill_header(
+    record: RunRecord, drill: DrillRecord, word: str, reasons: Sequence[str]
+) -> Iterator[str]:
+    sign = {PASSED: "<span>&#10003;</span> ", FAILED: "<span>&#10005;</span> "}.get(word, "")
+    yield f"<header><h1>{sign}{word.capitalize()}</h1>"
+    yield f"<p>A failover drill of {escaped(drill.broker_group)} in {escaped(drill.cluster)}.</p>"
+    if reasons:
+        yield problem_list(reasons)
+    found = drill_verdict.facts_of(record, drill)
+    yield facts({name: escaped(text) for name, text in found.items()}, "small")
+    yield from (f'<p class="faint">{escaped(text)}</p>' for text in drill.warnings)
+    yield "</header>"
+
+
 def _by_kind(outages: Sequence[Outages]) -> Iterator[str]:
     if not outages:
         return
@@ -220,7 +241,7 @@ def _strip(samples_ms: Sequence[float], longest_ms: float) -> str:
 
 
 def _run(record: RunRecord) -> Iterator[str]:
-    yield f'<section id="run-{record.seed:#x}"><h2>Run {record.seed:#x}</h2>'
+    yield f'<section id="run-{record.seed:#x}"><h2>{escaped(record.title)}</h2>'
     read = f", {record.read:,} read" if record.read else ""
     whose = " probe sends" if record.program else ""
     yield (
@@ -228,7 +249,7 @@ def _run(record: RunRecord) -> Iterator[str]:
         f" {many(len(record.faults), 'fault')}, {len(record.answers_ns):,}{whose} acknowledged"
         f"{read}. Again: <code>{escaped(record.again)}</code></p>"
     )
-    if record.violations and not record.program:
+    if record.violations and not (record.program or record.drill):
         yield problem_list(record.violations)
     yield f'<div class="wide">{timeline_svg(record)}</div>'
     if record.faults:

@@ -69,8 +69,12 @@ class Bar(NamedTuple):
 def timeline_svg(record: RunRecord) -> str:
     """Draw a run."""
     axis = Axis(record.begun_ns, end_ns(record))
-    parts = list(_acknowledgements(record, axis))
+    whose = ", of a probe" if record.program else ""
+    parts = list(_rate(record.answers_ns, f"acknowledgements per second{whose}", axis, TOP))
     y = TOP + CHART_HEIGHT + LANE_GAP
+    if record.drill:
+        parts += _rate(record.drill.arrivals_ns, "deliveries per second", axis, y + TOP)
+        y += TOP + CHART_HEIGHT + LANE_GAP
     if record.slowest_sends:
         parts += latency_plot.latency_plot(record, axis, y)
         y += latency_plot.HEIGHT + LANE_GAP
@@ -100,7 +104,7 @@ def timeline_svg(record: RunRecord) -> str:
         parts += _program(record.program, axis, y)
         y += PROGRAM_HEIGHT + LANE_GAP
     title = (
-        f"Run {record.seed:#x}: {len(record.answers_ns):,} acknowledgements,"
+        f"{escaped(record.title)}: {len(record.answers_ns):,} acknowledgements,"
         f" {len(record.faults)} faults, {len(record.violations)} violations"
     )
     return "\n".join(
@@ -297,18 +301,17 @@ def _program(program: ProgramRecord, axis: Axis, y: float) -> Iterator[str]:
         )
 
 
-def _acknowledgements(record: RunRecord, axis: Axis) -> Iterator[str]:
-    """Draw the number of acknowledgements over time."""
+def _rate(times_ns: Sequence[int], caption: str, axis: Axis, top: float) -> Iterator[str]:
+    """Draw the number of events over time."""
     seconds = (axis.ended_ns - axis.begun_ns) / S
     # At most 2400 steps, as more are not visible.
     step_ns = 100 * MS if seconds <= 60 else 250 * MS * math.ceil(seconds / 600)
     counts = {
         number: len(list(answers))
-        for number, answers in groupby((at - axis.begun_ns) // step_ns for at in record.answers_ns)
+        for number, answers in groupby((at - axis.begun_ns) // step_ns for at in times_ns)
     }
-    base, peak = TOP + CHART_HEIGHT, max(counts.values(), default=0)
-    whose = ", of a probe" if record.program else ""
-    yield f'<text class="faint" x="{LEFT}" y="14">acknowledgements per second{whose}</text>'
+    base, peak = top + CHART_HEIGHT, max(counts.values(), default=0)
+    yield f'<text class="faint" x="{LEFT}" y="{top - 10}">{caption}</text>'
     yield f'<path class="line" d="M{LEFT} {base}H{RIGHT}"/>'
     if not peak:
         return

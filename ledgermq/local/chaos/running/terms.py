@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.local.chaos.results.figures import MS
-from ledgermq.local.chaos.results.record import LeaderSeen, RunRecord
+from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.cluster.settings import Settings
 from ledgermq.local.cluster.view import ClusterView
 
@@ -28,8 +28,7 @@ def noting_terms(settings: Settings, record: RunRecord) -> Iterator[None]:
                 for node in cluster.brokers:
                     status, now_ns = BrokerStatus(cluster.status(node)), time.monotonic_ns()
                     for seen in status.leaders:
-                        begun = LeaderSeen(now_ns - seen.first_age_ms * MS, seen.node)
-                        record.terms[seen.term] = min(begun, record.terms.get(seen.term, begun))
+                        record.note_term(seen.term, seen.node, now_ns - seen.first_age_ms * MS)
 
     thread = threading.Thread(target=note, name="terms")
     thread.start()

@@ -1,0 +1,146 @@
+"""A profile: one file with the name servers of a cluster, the keys of a user, and TLS settings.
+
+Its lines `key: value` are both YAML and properties, so Java's tools read the same file.
+"""
+
+import json
+import os
+import re
+import secrets
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from ledgermq.base.config.paths import path_of
+from ledgermq.base.errors import CallerError, why_unreadable
+from ledgermq.base.flush import write_durably
+from ledgermq.base.net.tls import settings as tls_settings
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.acl.yaml_file import parse_yaml
+
+from .errors import InvalidArgument
+
+PROFILE_VARIABLE: Final = "LEDGERMQ_PROFILE"
+NAME_SERVERS, ENDPOINTS = "namesrvAddr", "grpcEndpoints"
+ACCESS_KEY, SECRET_KEY = "accessKey", "secretKey"
+_OWN_KEYS: Final = (NAME_SERVERS, ENDPOINTS, ACCESS_KEY, SECRET_KEY)
+# A line as a TLS file has it.
+_WITH_EQUALS: Final = re.compile(rb"(?m)^[ \t]*([\w.]+)[ \t]*=[ \t]*(.*?)[ \t]*(?=\r?$)")
+# YAML reads such a value without quotes, which properties do not know.
+_PLAIN: Final = re.compile(r"[\w/.]([\w/.;:@+ -]*[\w/.])?")
+# What each open `ignored` block has removed from the environment.
+_removed: list[str] = []
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Profile:
+    """The content of a profile; `path` and the paths among its values are absolute."""
+
+    path: Path
+    values: Mapping[str, str]
+
+    @property
+    def name_servers(self) -> str:
+        """The value of `namesrvAddr`; "" if it has none."""
+        return self.values.get(NAME_SERVERS, "")
+
+    @property
+    def keys(self) -> Credentials | None:
+        """The keys of its user, if it has one."""
+        if ACCESS_KEY not in self.values:
+            return None
+        return Credentials(self.values[ACCESS_KEY], self.values[SECRET_KEY])
+
+    @property
+    def tls(self) -> dict[str, str]:
+        """Its keys `tls.*`."""
+        return {key: value for key, value in self.values.items() if key in tls_settings.KEYS}
+
+    def write(self) -> None:
+        """Replace its file by a private one, with paths that are relative to it.
+
+        Raises:
+            OSError: the file cannot be written.
+        """
+        lines, folder = [], self.path.parent.resolve()
+        for key, value in self.values.items():
+            text = value
+            if _is_path(key):
+                text = os.path.relpath(Path(value).parent.resolve() / Path(value).name, folder)
+            is_plain = _PLAIN.fullmatch(text) and ": " not in text
+            lines.append(f"{key}: {text if is_plain else json.dumps(text, ensure_ascii=False)}\n")
+        write_durably(self.path, "".join(lines).encode(errors="surrogateescape"))
+
+
+def new_password() -> str:
+    """Return a random password. It begins with a letter, so Java's YAML reads it as a text."""
+    return f"k{secrets.token_hex(24)}"
+
+
+def _is_path(key: str) -> bool:
+    return key.endswith("Path")
+
+
+def read_profile(path: Path) -> Profile:
+    """Read a profile.
+
+    Raises:
+        CallerError: it cannot be read, or a line is wrong; the text quotes no value.
+    """
+    try:
+        data = path.read_bytes()
+    except OSError as e:
+        raise CallerError(f"{path}: cannot be read: {why_unreadable(e, 'Correct the path')}") from e
+    path, values = path.absolute(), {}
+    as_yaml = _WITH_EQUALS.sub(lambda m: b"%s: '%s'" % (m[1], m[2].replace(b"'", b"''")), data)
+    for key, value in parse_yaml(as_yaml, str(path)).items():
+        if key not in _OWN_KEYS and (key not in tls_settings.KEYS or key == "tls.config.file"):
+            raise CallerError(
+                f"{path}: {key} is no key of a profile. Use {', '.join(_OWN_KEYS)} and tls.*"
+            )
+        if not isinstance(value, str):
+            raise CallerError(f"{path}: {key} must be one text. Put its value in quotes")
+        try:
+            if value:
+                values[key] = str(path.parent / path_of(value)) if _is_path(key) else value
+        except ValueError as e:
+            raise CallerError(f"{path}: {key} {e}") from e
+    if (ACCESS_KEY in values) != (SECRET_KEY in values):
+        raise CallerError(f"{path}: write both lines, accessKey: NAME and secretKey: SECRET")
+    return Profile(path, values)
+
+
+def current_profile() -> Profile | None:
+    """Return the profile that $LEDGERMQ_PROFILE names, if it is set.
+
+    Raises:
+        InvalidArgument: the file cannot be used.
+    """
+    if not (named := os.environ.get(PROFILE_VARIABLE)):
+        return None
+    try:
+        return read_profile(Path(named).expanduser())
+    except (CallerError, RuntimeError) as e:
+        raise InvalidArgument(
+            str(e).rstrip("."), f"${PROFILE_VARIABLE} names this file; unset it to do without"
+        ) from e
+
+
+def profile_name_servers() -> str:
+    """Return the name servers of the current profile; "" without them."""
+    profile = current_profile()
+    return profile.name_servers if profile else ""
+
+
+@contextmanager
+def profile_ignored() -> Iterator[None]:
+    """Hide the profile from this process and its children, until the last such block ends."""
+    _removed.append(os.environ.pop(PROFILE_VARIABLE, ""))
+    try:
+        yield
+    finally:
+        # Blocks may end in any order, and the first one has the value.
+        if named := _removed.pop():
+            os.environ.setdefault(PROFILE_VARIABLE, named)

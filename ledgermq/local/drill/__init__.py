@@ -1,0 +1,1 @@
+"""`ledgermq drill`: the checked load through one failover of any cluster, with a verdict."""

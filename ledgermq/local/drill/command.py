@@ -1,0 +1,163 @@
+"""The command `ledgermq drill`."""
+
+import json
+import shlex
+import sys
+from pathlib import Path
+
+import click
+
+from ledgermq.admin.command import find_name_servers
+from ledgermq.base.net.addresses import split_address
+from ledgermq.local.chaos.command import prepare_folder
+from ledgermq.local.chaos.results import drill_verdict
+from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.local.chaos.results.verdict import FAILED, NOT_TESTED, PASSED
+from ledgermq.local.cluster.typed import program
+from ledgermq.local.commands.current import (
+    chosen_name_servers,
+    local_cluster_for_load,
+    name_servers_option,
+    quiet_clients,
+)
+from ledgermq.local.commands.faults import duration_ms
+from ledgermq.local.errors import TrialError, WrongArgumentError
+from ledgermq.local.load import own_topic
+from ledgermq.process.printable import printable
+
+from .group import BrokerGroup, Member
+from .run import Drill, Plan
+from .shell import filled
+
+TOPIC = "ledgermq-drill"
+_EXIT_CODES = {PASSED: 0, FAILED: 1, NOT_TESTED: 6}
+_LONGEST_MS = 3_600_000
+
+
+def _duration(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    if not (ms := duration_ms(text)) or ms > _LONGEST_MS:
+        raise click.BadParameter(
+            f"{text!r} is not a time from 1ms to 3600s. Give it with its unit, as 3s or 500ms"
+        )
+    return ms
+
+
+@click.command()
+@name_servers_option
+@click.option(
+    "-b", "--brokerName", "name", default="", metavar="GROUP",
+    help="The broker group, if there are several.",
+)  # fmt: skip
+@click.option(
+    "--fault", metavar="COMMAND",
+    help="A shell command that breaks the leader, instead of a hand-over. {host} stands for the"
+    " leader's host, and {node} for its dLegerSelfId.",
+)  # fmt: skip
+@click.option(
+    "--repair", metavar="COMMAND",
+    help="A shell command that undoes the fault. It runs after the failover, and also after Ctrl-C"
+    " or an error.",
+)  # fmt: skip
+@click.option(
+    "--max-pause", "limit_ms", callback=_duration, metavar="TIME",
+    help="Fail if sends or deliveries pause for longer, such as 3s or 500ms.",
+)  # fmt: skip
+@click.option(
+    "--timeout", "timeout_ms", callback=_duration, default="60s", show_default=True, metavar="TIME",
+    help="The time for each command, for the failover, and for the old leader's return.",
+)  # fmt: skip
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--json", "as_json", is_flag=True, help="Print the verdict as JSON.")
+@click.option(
+    "--out", type=click.Path(file_okay=False, path_type=Path), default="drill-report",
+    show_default=True, help="Folder for report.html and report.json.",
+)  # fmt: skip
+def drill(
+    *,
+    name_server: str | None,
+    name: str,
+    fault: str | None,
+    repair: str | None,
+    limit_ms: int | None,
+    timeout_ms: int,
+    yes: bool,
+    as_json: bool,
+    out: Path,
+) -> None:
+    """Send and consume through one failover of a broker group, and give a verdict.
+
+    It works on any cluster, with a topic and a consumer group of its own, which it removes. By
+    default the leader hands over, which is safe.
+
+    Exit codes: 0 passed, 1 failed or refused, 6 not tested, because the term did not rise.
+    """
+    if any(line is not None and not line.strip() for line in (fault, repair)):
+        raise WrongArgumentError("--fault or --repair is empty. Give a command line, in quotes.")
+    if repair and not fault:
+        raise WrongArgumentError("--repair undoes a --fault. A hand-over needs no repair.")
+    addresses, settings = chosen_name_servers(name_server)
+    servers = find_name_servers(addresses or local_cluster_for_load(settings).settings.name_server)
+    addresses = ";".join(servers)
+    quiet_clients()
+    with BrokerGroup(servers, name.strip()) as group:
+        leader = group.require_health()
+        host, _ = split_address(leader.address) or (leader.address, 0)
+        values = {"host": host, "node": leader.status.node}
+        commands = filled(fault or "", values), filled(repair or "", values)
+        plan = Plan(*commands, limit_ms, timeout_ms / 1000)
+        _announce(addresses, group, leader, plan)
+        if not yes:
+            _confirm()
+        prepare_folder(out)
+        with own_topic(addresses, TOPIC, group.cluster, group.name) as shape:
+            record = Drill(group, leader, plan, _tell).run(addresses, shape)
+    sys.exit(_report(record, out, as_json=as_json))
+
+
+def _announce(addresses: str, group: BrokerGroup, leader: Member, plan: Plan) -> None:
+    status = leader.status
+    _tell(f"Cluster {group.cluster} at {addresses}, broker group {group.name}.")
+    _tell(
+        f"{status.node} at {leader.address} leads term {status.term}. All {len(status.peers) + 1}"
+        " members are up and have caught up."
+    )
+    _tell(f"Fault: {plan.fault or 'the leader hands over to a follower'}")
+    if plan.repair:
+        _tell(f"Repair: {plan.repair}")
+
+
+def _confirm() -> None:
+    click.echo("All clients of this group will pause. Go on? [y/N] ", nl=False, err=True)
+    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        raise TrialError("No drill. To run it without the question, give --yes.")
+
+
+def _report(record: RunRecord, out: Path, *, as_json: bool) -> int:
+    """Print the verdict and write the report; return the exit code."""
+    from ledgermq.local.chaos.results.report import write_report  # noqa: PLC0415 (slow to import)
+
+    found = record.drill
+    assert found
+    word, reasons = drill_verdict.verdict(record, found)
+    record.violations = reasons if word == FAILED else []
+    record.again = f"{program('ledgermq')} {shlex.join(sys.argv[1:])}"
+    if as_json:
+        click.echo(json.dumps(drill_verdict.drill_json(record, found)))
+    else:
+        for fact, text in drill_verdict.facts_of(record, found).items():
+            click.echo(printable(f"  {fact:<22}{text}"))
+        for warning in found.warnings:
+            click.echo(printable(f"Warning: {warning}"))
+        click.echo(printable(f"Verdict: {word}{': ' if reasons else ''}{'; '.join(reasons)}"))
+    try:
+        _tell(f"Report: {write_report(out, [record])}")
+    except OSError as e:
+        _tell(f"Cannot write the report into {out}: {e.strerror}.")
+    return _EXIT_CODES[word]
+
+
+def _tell(text: str) -> None:
+    """Print to stderr, because stdout has the verdict."""
+    click.echo(printable(text), err=True)

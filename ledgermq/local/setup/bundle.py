@@ -1,0 +1,115 @@
+"""A bundle: a tar file with the files of one machine's /etc/ledgermq."""
+
+import io
+import ssl
+import tarfile
+import tempfile
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from ledgermq.base.config.properties import decode, parse_all
+from ledgermq.base.errors import why_unreadable
+from ledgermq.base.net.addresses import is_ip, split_address
+from ledgermq.local.errors import WrongArgumentError
+
+from .confs import ADDRESS_COMMAND, BROKER_CONF, CA_FILE, NAMESRV_CONF, PROXY_CONF, SERVER_FILE
+
+CONFS: Final = (NAMESRV_CONF, BROKER_CONF, PROXY_CONF)
+_FILES: Final = (CA_FILE, SERVER_FILE, *CONFS)
+_MAX_BYTES: Final = 1 << 20
+
+
+def pack(files: Mapping[str, bytes]) -> bytes:
+    """Return the bundle of these files."""
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        for name in _FILES:
+            member = tarfile.TarInfo(name)
+            member.size, member.mode, member.mtime = len(files[name]), 0o600, int(time.time())
+            archive.addfile(member, io.BytesIO(files[name]))
+    return packed.getvalue()
+
+
+def values_in(conf: bytes) -> dict[str, str]:
+    """Return the keys of a configuration file; its server reports the wrong lines."""
+    found, _ = parse_all(decode(conf), "")
+    return {each.key: each.value.strip() for each in found}
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class BrokerConf:
+    """What `join` needs to know of a broker's configuration."""
+
+    values: Mapping[str, str]
+
+    @property
+    def node(self) -> str:
+        """The broker's id."""
+        return self.values.get("dLegerSelfId", "")
+
+    @property
+    def hosts(self) -> dict[str, str]:
+        """The hosts of all members, by their ids."""
+        peers = (peer.partition("-") for peer in self.values.get("dLegerPeers", "").split(";"))
+        return {node: place[0] for node, _, rest in peers if (place := split_address(rest))}
+
+    @property
+    def floating_ip(self) -> str:
+        """The address that the broker moves; "" for none."""
+        command, _, address = self.values.get("groupAddressCommand", "").rpartition(" ")
+        return (
+            address if command == ADDRESS_COMMAND and is_ip(address) and "%" not in address else ""
+        )
+
+
+def unpack(path: Path) -> dict[str, bytes]:
+    """Return the files of a bundle by their names. Nothing else in it is read.
+
+    Raises:
+        WrongArgumentError: it cannot be read, or is not a complete bundle.
+    """
+    try:
+        with path.open("rb") as file:
+            packed = file.read(_MAX_BYTES)
+    except OSError as e:
+        raise WrongArgumentError(
+            f"Cannot read {path}: {why_unreadable(e, 'Correct the path')}"
+        ) from e
+    try:
+        with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
+            files = {name: _member(archive, name) for name in _FILES}
+        _check(files)
+    except (tarfile.TarError, ValueError) as e:
+        problem = e if isinstance(e, ValueError) else "it is no complete tar file"
+        raise WrongArgumentError(
+            f"{path} is not a bundle: {problem}. Copy a file such as n0.bundle from the folder of"
+            " `ledgermq init`."
+        ) from e
+    return files
+
+
+def _member(archive: tarfile.TarFile, name: str) -> bytes:
+    member = next((each for each in archive if each.name.removeprefix("./") == name), None)
+    is_plain = member and member.isfile() and member.size <= _MAX_BYTES
+    if not (member and is_plain and (file := archive.extractfile(member))):
+        raise ValueError(f"it has no file {name}")
+    return file.read()
+
+
+def _check(files: Mapping[str, bytes]) -> None:
+    """A damaged certificate must not replace a good one."""
+    broker = BrokerConf(values_in(files[BROKER_CONF]))
+    if broker.node not in broker.hosts:
+        raise ValueError(f"its {BROKER_CONF} has no dLegerSelfId that is among its dLegerPeers")
+    with tempfile.NamedTemporaryFile() as pair:
+        pair.write(files[SERVER_FILE])
+        pair.flush()
+        try:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(pair.name, password="")
+            context.load_verify_locations(cadata=files[CA_FILE].decode("ascii"))
+        except (ssl.SSLError, ValueError) as e:
+            raise ValueError(f"its {SERVER_FILE} or {CA_FILE} is damaged") from e

@@ -1,0 +1,270 @@
+"""The command `ledgermq init`."""
+
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+import msgspec
+from msgspec.structs import replace
+
+from ledgermq.base.errors import CallerError
+from ledgermq.base.flush import write_durably
+from ledgermq.base.net.addresses import is_ip, join_address, split_address
+from ledgermq.client import profile
+from ledgermq.local.cluster.typed import program
+from ledgermq.local.errors import TrialError, WrongArgumentError
+from ledgermq.local.machine.processes import interrupts_held
+
+from .bundle import pack
+from .confs import CA_FILE, ETC, INSTALL, OPERATOR, PROXY_CONF, SERVER_FILE, confs
+from .plan import CLUSTER, GROUP, Machine, Plan, checked_host, checked_hosts
+from .service import UNITS
+
+if TYPE_CHECKING:
+    from .certificates import Authority
+
+_PLAN_FILE: Final = "cluster.json"
+_CA_KEY_FILE: Final = "ca.key"
+_PROFILE_FILE: Final = f"{OPERATOR}.profile"
+_VERSION: Final = 1
+_JOIN: Final = f"sudo {INSTALL}/bin/ledgermq join"
+
+
+@click.command()
+@click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("hosts", metavar="[HOST]...", nargs=-1)
+@click.option(
+    "--name", metavar="NAME",
+    help="A host name for all certificates, such as mq.example.com. Let it resolve to all machines;"
+    " gRPC clients then connect to it.",
+)  # fmt: skip
+@click.option(
+    "--floating-ip", metavar="IP",
+    help="A group address: an unused IP address in the machines' subnet, which the leader takes.",
+)  # fmt: skip
+@click.option(
+    "--group-address", "balancer", metavar="HOST:PORT",
+    help="A group address: that of a TCP load balancer, which sends no PROXY header.",
+)  # fmt: skip
+@click.option(
+    "--allow-plain/--tls-only", "allows_plain", default=None,
+    help="Also serve clients without TLS, such as Go's classic one. They still need a user.",
+)  # fmt: skip
+def init(
+    *,
+    folder: Path,
+    hosts: tuple[str, ...],
+    name: str | None,
+    floating_ip: str | None,
+    balancer: str | None,
+    allows_plain: bool | None,
+) -> None:
+    """Write a secured cluster for three or five machines: a CA, a profile, and their bundles.
+
+    Each HOST is an IP address or a host name. Install each bundle with `ledgermq join`.
+
+    In an existing FOLDER it renews the certificates, and keeps the CA, the passwords and the
+    options. If one HOST differs, it also writes the bundle of that replacement.
+    """
+    before = _stored_plan(folder)
+    plan = _with_options(_planned(folder, before, hosts), name, floating_ip, balancer, allows_plain)
+    try:
+        authority = _authority(folder, is_new=before is None)
+        with interrupts_held():
+            _write(folder, plan, authority)
+            profiles = _write_profiles(folder, plan, before)
+    except OSError as e:
+        raise TrialError(f"Cannot write in {folder}: {e.strerror}.") from e
+    click.echo(
+        f"Wrote {folder}. The certificates are valid until {authority.certificates_end:%Y-%m-%d}."
+        " Keep this folder private, and back it up: it has the CA's key and the passwords."
+    )
+    click.echo("\n".join(_next_steps(folder, plan, before, profiles)))
+
+
+def _stored_plan(folder: Path) -> Plan | None:
+    path = folder / _PLAN_FILE
+    try:
+        if not path.exists():
+            if folder.is_dir() and any(folder.iterdir()):
+                raise WrongArgumentError(
+                    f"{folder} is not empty, and has no {_PLAN_FILE}. Choose a new folder."
+                )
+            return None
+        plan = msgspec.json.decode(path.read_bytes(), type=Plan)
+    except OSError as e:
+        raise TrialError(f"Cannot read {path}: {e.strerror}.") from e
+    except msgspec.DecodeError as e:
+        raise TrialError(f"{path} is damaged: {e}. Restore it from your backup.") from e
+    if plan.version != _VERSION:
+        raise TrialError(f"A newer ledgermq has written {path}. Use that version.")
+    return plan
+
+
+def _planned(folder: Path, before: Plan | None, hosts: Sequence[str]) -> Plan:
+    if before:
+        return before.with_hosts(checked_hosts(hosts)) if hosts else before
+    if not hosts or is_ip(str(folder)):
+        raise WrongArgumentError(
+            "Name a new folder, and then three or five machines:"
+            f" {program('ledgermq')} init prod 192.168.0.11 192.168.0.12 192.168.0.13"
+        )
+    machines = tuple(Machine(f"n{n}", host) for n, host in enumerate(checked_hosts(hosts)))
+    return Plan(_VERSION, machines, profile.new_password(), profile.new_password())
+
+
+def _with_options(
+    plan: Plan,
+    name: str | None,
+    floating_ip: str | None,
+    balancer: str | None,
+    allows_plain: bool | None,
+) -> Plan:
+    """Return the plan with the options that are given; an empty one removes its setting."""
+    if floating_ip and balancer:
+        raise WrongArgumentError("A group has one address: give --floating-ip or --group-address.")
+    if name is not None:
+        plan = replace(plan, name=name and checked_host(name))
+    if floating_ip:
+        if not is_ip(floating_ip := checked_host(floating_ip)):
+            raise WrongArgumentError(f"--floating-ip {floating_ip} is not an IP address.")
+    elif balancer:
+        if not (place := split_address(balancer)):
+            raise WrongArgumentError(
+                f"--group-address {balancer!a} is not the HOST:PORT of a load balancer. For an"
+                " address that the leader takes, use --floating-ip."
+            )
+        balancer = join_address(checked_host(place[0]), place[1])
+    if floating_ip is not None or balancer is not None:
+        plan = replace(plan, floating_ip=floating_ip or "", balancer=balancer or "")
+    if any(plan.floating_ip == each.host for each in plan.machines):
+        raise WrongArgumentError(
+            f"The floating IP {plan.floating_ip} is the address of a machine. Choose an unused one."
+        )
+    return plan if allows_plain is None else replace(plan, allows_plain=allows_plain)
+
+
+def _authority(folder: Path, *, is_new: bool) -> "Authority":
+    try:
+        from .certificates import Authority  # noqa: PLC0415 (slow, and an extra on some CPUs)
+    except ImportError as e:
+        raise TrialError(f"init needs the package {e.name}: pip install cryptography") from e
+    if is_new:
+        return Authority.create()
+    path = folder / _CA_KEY_FILE
+    try:
+        return Authority.load(path.read_bytes())
+    except (OSError, ValueError) as e:
+        problem = e.strerror if isinstance(e, OSError) else "it is damaged"
+        raise TrialError(
+            f"Cannot read the CA's key {path}: {problem}. Restore it from your backup; the cluster"
+            " trusts no other CA."
+        ) from e
+
+
+def _write(folder: Path, plan: Plan, authority: "Authority") -> None:
+    folder.mkdir(0o700, parents=True, exist_ok=True)
+    folder.chmod(0o700)
+    if not (folder / _CA_KEY_FILE).exists():
+        write_durably(folder / _CA_KEY_FILE, authority.private_pem)
+    if not (folder / CA_FILE).exists():
+        write_durably(folder / CA_FILE, authority.public_pem, 0o644)
+    write_durably(folder / _PLAN_FILE, msgspec.json.format(msgspec.json.encode(plan)) + b"\n")
+    for machine in plan.machines:
+        files = {name: text.encode() for name, text in confs(plan, machine).items()}
+        files[CA_FILE] = authority.public_pem
+        files[SERVER_FILE] = authority.issue(machine.node, plan.certified_hosts(machine))
+        write_durably(_bundle(folder, machine), pack(files))
+    for machine in plan.former:
+        _bundle(folder, machine).unlink(missing_ok=True)
+
+
+def _bundle(folder: Path, machine: Machine) -> Path:
+    return folder / f"{machine.node}.bundle"
+
+
+def _write_profiles(folder: Path, plan: Plan, before: Plan | None) -> list[str]:
+    """Write the operator's profile, and new addresses into the others; return the changed ones."""
+    addresses = {profile.NAME_SERVERS: plan.name_servers, profile.ENDPOINTS: plan.endpoints}
+    changed = []
+    for path in sorted(folder.glob("*.profile")) if before else ():
+        with suppress(CallerError):
+            found = profile.read_profile(path)
+            values = {**found.values, **addresses}
+            if before and found.name_servers == before.name_servers and values != found.values:
+                profile.Profile(found.path, values).write()
+                changed.append(path.name)
+    if not (path := folder.absolute() / _PROFILE_FILE).exists():
+        own = {
+            profile.ACCESS_KEY: OPERATOR,
+            profile.SECRET_KEY: plan.operator_password,
+            "tls.enable": "true",
+            "tls.client.trustCertPath": str(path.with_name(CA_FILE)),
+            "tls.client.checkHostname": "true",
+        }
+        profile.Profile(path, addresses | own).write()
+    return changed
+
+
+# --- the next steps -------------------------------------------------------------------------------
+
+
+def _next_steps(
+    folder: Path, plan: Plan, before: Plan | None, profiles: Sequence[str]
+) -> Iterator[str]:
+    use_profile = (
+        f"  export {profile.PROFILE_VARIABLE}={_quoted(folder.absolute() / _PROFILE_FILE)}"
+    )
+    new = plan.machines[-1]
+    if before is None:
+        yield "\n1. Install ledgermq on each machine, copy its bundle there, and join:"
+        yield from _joins(folder, plan.machines)
+        yield "2. Then test a failover, and create a user for each program:"
+        yield use_profile
+        yield f"  {program('ledgermq')} drill"
+        yield f"  {program('mqadmin')} createProfile -u shop -t Orders -g stock"
+        return
+    if new not in before.machines:
+        yield from _replacement(folder, plan, plan.former[-1], use_profile)
+    else:
+        yield "\nTo renew the certificates, copy each bundle and join again. No server restarts:"
+        yield from _joins(folder, plan.machines)
+    if profiles:
+        yield f"These profiles have the new addresses; copy them again: {', '.join(profiles)}."
+    if (plan.group_address, plan.allows_plain) != (before.group_address, before.allows_plain):
+        yield (
+            "A machine that has joined keeps its configuration. For the new options, `join` names"
+            " the keys that you must change there."
+        )
+
+
+def _replacement(folder: Path, plan: Plan, old: Machine, use_profile: str) -> Iterator[str]:
+    new, mqadmin, servers = plan.machines[-1], program("mqadmin"), _quoted(plan.name_servers)
+    yield f"\n{new.host} replaces {old.host}. The new namesrvAddr is {plan.name_servers}"
+    yield "1. Install ledgermq on the new machine, copy its bundle there, and join:"
+    yield from _joins(folder, [new])
+    yield "2. Replace the member, and give the brokers the new name server:"
+    yield use_profile
+    yield f"  {mqadmin} replacePeer -b {GROUP} -i {old.node} -p {_quoted(new.peer)}"
+    yield f"  {mqadmin} updateBrokerConfig -c {CLUSTER} -a true -k namesrvAddr -v {servers}"
+    yield f"3. On {old.host}, if it still runs:"
+    yield f"  sudo systemctl disable --now {' '.join(UNITS.values())}"
+    yield f"4. On {' and '.join(each.host for each in plan.machines[:-1])}, one after the other:"
+    edit = _quoted(f"s/^namesrvAddr=.*/namesrvAddr={plan.name_servers}/")
+    yield f"  sudo sed -i {edit} {ETC / PROXY_CONF}"
+    yield f"  sudo systemctl restart {UNITS[PROXY_CONF]}"
+    yield "5. Give your programs the new addresses at their next restart."
+
+
+def _joins(folder: Path, machines: Sequence[Machine]) -> Iterator[str]:
+    for machine in machines:
+        bundle, host = _bundle(folder, machine), machine.host
+        target = _quoted(f"[{host}]:") if ":" in host else f"{host}:"
+        yield f"  scp {_quoted(bundle)} {target} && ssh -t {host} {_JOIN} {bundle.name}"
+
+
+def _quoted(word: str | Path) -> str:
+    return shlex.quote(str(word))

@@ -1,0 +1,152 @@
+"""The machines, options and secrets of a cluster, which `init` keeps in its folder. No I/O."""
+
+from collections.abc import Sequence
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ledgermq.base.net.addresses import (
+    is_host,
+    is_ip,
+    is_loopback,
+    join_address,
+    split_address,
+    without_brackets,
+)
+from ledgermq.local.errors import WrongArgumentError
+
+CLUSTER: Final = "RaftCluster"
+GROUP: Final = "RaftNode00"
+NAME_SERVER_PORT, BROKER_PORT, RAFT_PORT, GRPC_PORT = 9876, 10911, 20911, 8081
+_SIZES: Final = (3, 5)
+_LONGEST_NAME, _LONGEST_LABEL = 253, 63
+
+
+class Machine(msgspec.Struct, frozen=True):
+    """A machine with a name server, a broker and mqproxy.
+
+    Attributes:
+        node: its broker's dLegerSelfId.
+        replaces: the entry in dLegerPeers of the machine whose place it has taken.
+    """
+
+    node: str
+    host: str
+    replaces: str = ""
+
+    @property
+    def peer(self) -> str:
+        """Its entry in dLegerPeers."""
+        return f"{self.node}-{join_address(self.host, RAFT_PORT)}"
+
+
+class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A cluster.
+
+    Attributes:
+        former: the machines that were replaced. Their ids are not given to others.
+        name: a host name in all certificates.
+        balancer, floating_ip: at most one of them is the group address.
+        allows_plain: clients without TLS are served too.
+    """
+
+    version: int
+    machines: tuple[Machine, ...]
+    operator_password: str
+    inner_password: str
+    former: tuple[Machine, ...] = ()
+    name: str = ""
+    balancer: str = ""
+    floating_ip: str = ""
+    allows_plain: bool = False
+
+    @property
+    def name_servers(self) -> str:
+        """The value of namesrvAddr."""
+        return ";".join(join_address(each.host, NAME_SERVER_PORT) for each in self.machines)
+
+    @property
+    def endpoints(self) -> str:
+        """The addresses of mqproxy, for gRPC clients."""
+        hosts = [self.name] if self.name else [each.host for each in self.machines]
+        return ";".join(join_address(host, GRPC_PORT) for host in hosts)
+
+    @property
+    def group_address(self) -> str:
+        """The value of groupAddress; "" for none."""
+        return join_address(self.floating_ip, BROKER_PORT) if self.floating_ip else self.balancer
+
+    def certified_hosts(self, machine: Machine) -> list[str]:
+        """Return all hosts at which clients may reach a machine."""
+        group_host, _ = split_address(self.group_address) or ("", 0)
+        hosts = (machine.host, self.name, group_host, "localhost", "127.0.0.1", "::1")
+        return list(dict.fromkeys(filter(None, hosts)))
+
+    def with_hosts(self, hosts: Sequence[str]) -> "Plan":
+        """Return the plan with these hosts, of which one may be new; that one comes last.
+
+        Raises:
+            WrongArgumentError: more has changed.
+        """
+        kept = tuple(each for each in self.machines if each.host in hosts)
+        gone = [each for each in self.machines if each not in kept]
+        if len(hosts) != len(self.machines) or len(gone) > 1:
+            raise WrongArgumentError(
+                f"This cluster has the machines {' '.join(each.host for each in self.machines)}."
+                " Name the same ones, or replace one of them. For another cluster, choose another"
+                " folder."
+            )
+        if not gone:
+            return self
+        [host] = set(hosts) - {each.host for each in kept}
+        # A machine that returns still has the configuration of its id.
+        nodes = {each.host: each.node for each in self.former}
+        node = nodes.get(host, f"n{len(self.machines) + len(self.former)}")
+        former = (*(each for each in self.former if each.host != host), gone[0])
+        return replace(self, machines=(*kept, Machine(node, host, gone[0].peer)), former=former)
+
+
+def checked_host(text: str) -> str:
+    """Return a host in its usual spelling, without brackets.
+
+    Raises:
+        WrongArgumentError: other machines cannot reach a host of this name, or no certificate can
+            have it.
+    """
+    host = without_brackets(text).lower().removesuffix(".")
+    is_address = is_ip(host) and "%" not in host
+    labels = host.split(".")
+    is_name = (
+        is_host(host)
+        and host.isascii()
+        and not is_ip(host)
+        and len(host) <= _LONGEST_NAME
+        and all(0 < len(label) <= _LONGEST_LABEL and label[0] != "-" for label in labels)
+    )
+    if not (is_address or is_name):
+        raise WrongArgumentError(
+            f"{text!a} is no IP address or host name. Give it without a port, as 192.168.0.11 or"
+            " mq1.example.com."
+        )
+    address = ip_address(host) if is_address else None
+    if is_loopback(host) or (address and (address.is_unspecified or address.is_multicast)):
+        raise WrongArgumentError(
+            f"Other machines cannot reach a machine at {text}. Give its address in your network."
+            " For a cluster on this machine, use `ledgermq start`."
+        )
+    return str(address or host)
+
+
+def checked_hosts(texts: Sequence[str]) -> list[str]:
+    """Return the hosts of a cluster's machines; raises as `checked_host`."""
+    hosts = [checked_host(text) for text in texts]
+    if twice := next((host for host in hosts if hosts.count(host) > 1), None):
+        raise WrongArgumentError(f"{twice} is named twice. Each broker needs its own machine.")
+    if len(hosts) not in _SIZES:
+        raise WrongArgumentError(
+            f"Name three or five machines, not {len(hosts)}: three survive the loss of one, and"
+            " five the loss of two."
+        )
+    return hosts

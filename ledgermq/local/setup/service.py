@@ -1,0 +1,126 @@
+"""The service's user, the installation that it runs, and its systemd units."""
+
+import grp
+import os
+import pwd
+import shutil
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import ledgermq
+from ledgermq.local.errors import TrialError
+
+from .confs import BROKER_CONF, INSTALL, NAMESRV_CONF, PROXY_CONF, STATE
+
+USER: Final = "ledgermq"
+UNIT_FOLDER: Final = Path("/etc/systemd/system")
+# By the file of its server, in the order of their start.
+UNITS: Final = {
+    NAMESRV_CONF: "ledgermq-namesrv",
+    BROKER_CONF: "ledgermq-broker@broker",
+    PROXY_CONF: "ledgermq-proxy",
+}
+# ProtectHome= hides these folders from the services.
+_HIDDEN: Final = tuple(Path("/", name) for name in ("home", "root", "run/user"))
+_EXAMPLE_IP: Final = b"192.168.0.100"
+_COMMAND_S: Final = 120
+_SBIN: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+INSTALL_ADVICE: Final = (
+    f"Install ledgermq with the system's Python: /usr/bin/python3 -m venv {INSTALL}-1, and then"
+    f" {INSTALL}-1/bin/pip install. See docs/deploy.md."
+)
+
+
+def has_systemd() -> bool:
+    """Whether systemd manages this machine; sd_booted(3) has the same test."""
+    return Path("/run/systemd/system").is_dir()
+
+
+def unit_files(floating_ip: str) -> dict[Path, bytes]:
+    """Return the units by their places, with the drop-in for a floating IP."""
+    package = Path(ledgermq.__file__).parent
+    # A wheel has them in the package, and a checkout in deploy/.
+    shipped = next((f for f in (package / "units", package.parent / "deploy") if f.is_dir()), None)
+    if shipped is None:
+        raise TrialError(f"This installation has no systemd units. {INSTALL_ADVICE}")
+    files = {UNIT_FOLDER / unit.name: unit.read_bytes() for unit in shipped.glob("*.service")}
+    if floating_ip:
+        name = "floating-ip.conf"
+        drop_in = (shipped / name).read_bytes().replace(_EXAMPLE_IP, floating_ip.encode())
+        files[UNIT_FOLDER / f"{UNITS[BROKER_CONF]}.service.d" / name] = drop_in
+    return files
+
+
+def hidden_path(paths: Iterable[Path]) -> Path | None:
+    """Return the first of these paths that the services cannot see."""
+    places = (place for path in paths for place in (path.absolute(), path.resolve()))
+    return next((p for p in places if any(map(p.is_relative_to, _HIDDEN))), None)
+
+
+def own_installation() -> Path:
+    """Return the folder whose bin/ has this installation's servers.
+
+    Raises:
+        TrialError: the units could not run them.
+    """
+    scripts = Path(sysconfig.get_path("scripts"))
+    parts = (scripts, Path(ledgermq.__file__).parent, Path(sys.executable), Path(sys.base_prefix))
+    if hidden := hidden_path(parts):
+        raise TrialError(
+            f"The services cannot see home folders, and this installation needs {hidden}."
+            f" {INSTALL_ADVICE}"
+        )
+    if not (scripts / "mqbroker").is_file():
+        raise TrialError(f"{scripts} has no mqbroker. {INSTALL_ADVICE}")
+    if os.path.lexists(INSTALL) and (INSTALL / "bin").resolve() != scripts.resolve():
+        raise TrialError(
+            f"The services run {INSTALL}, and this is another installation. Use {INSTALL}/bin/"
+            f"ledgermq, or change the link first: ln -sfT {scripts.parent} {INSTALL}"
+        )
+    return scripts.parent
+
+
+def service_user() -> pwd.struct_passwd:
+    """Return the service's user; create it and its group if it is missing."""
+    with suppress(KeyError):
+        return pwd.getpwnam(USER)
+    shell = shutil.which("nologin", path=_SBIN) or "/bin/false"
+    has_group = USER in {group.gr_name for group in grp.getgrall()}
+    group = ["--gid", USER] if has_group else ["--user-group"]
+    require(["useradd", "--system", *group, "--home-dir", str(STATE), "--shell", shell, USER])
+    return pwd.getpwnam(USER)
+
+
+def run(command: Sequence[str], user: pwd.struct_passwd | None = None) -> tuple[int, str]:
+    """Run a command without the caller's variables; return its exit code and its output.
+
+    Raises:
+        TrialError: it cannot be started, or does not end.
+    """
+    env = {"PATH": f"{os.environ.get('PATH', '')}:{_SBIN}".lstrip(":"), "LC_ALL": "C.UTF-8"}
+    try:
+        done = subprocess.run(
+            command, check=False, cwd="/", timeout=_COMMAND_S, text=True, errors="replace",
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            env=env | ({"HOME": user.pw_dir} if user else {}),
+            user=user.pw_uid if user else None, group=user.pw_gid if user else None,
+            extra_groups=os.getgrouplist(user.pw_name, user.pw_gid) if user else None,
+        )  # fmt: skip
+    except OSError as e:
+        who, advice = (f" as the user {USER}", f" {INSTALL_ADVICE}") if user else ("", "")
+        raise TrialError(f"Cannot run {command[0]}{who}: {e.strerror}.{advice}") from e
+    except subprocess.TimeoutExpired as e:
+        raise TrialError(f"{' '.join(command)} did not end within {_COMMAND_S} s.") from e
+    return done.returncode, done.stdout.strip()
+
+
+def require(command: Sequence[str]) -> None:
+    """Run a command as `run` does, and raise TrialError if it fails."""
+    code, output = run(command)
+    if code:
+        raise TrialError(f"{' '.join(command)} has failed:\n{output}")
