@@ -49,7 +49,7 @@ nav:
            archive.md, site-loss.md, migrate.md, troubleshooting.md]
   - Concepts: [concepts.md, guarantees.md, performance.md]
   - Reference:
-      [reference/commands.md, reference/python-api.md, reference/raft-api.md,
+      [reference/commands.md, reference/deployment.md, reference/python-api.md, reference/raft-api.md,
        config.md, reference/environment.md,
        reference/metrics.md, reference/limits.md, reference/topics.md, reference/python-clients.md,
        reference/keys.md, reference/lite-topics.md, reference/leases.md, reference/clients.md,

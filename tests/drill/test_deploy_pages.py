@@ -77,7 +77,8 @@ def do_what_the_text_says(lan: Lan, next_block: str) -> None:
     """Do what the page has a reader do by other means before that block."""
     if "replacePeer" in next_block:
         lan.host(LOST).power_off()
-        lan.host(NEW).type(blocks_of(ROOT / "docs/deploy.md")[0].text, "the installation")
+        blocks = (block.text for block in blocks_of(ROOT / "docs/deploy.md"))
+        lan.host(NEW).type(next(text for text in blocks if "useradd" in text), "the installation")
     if "restoreStore" in next_block:
         for address in (SECOND, NEW):
             run("cp", "-a", lan.host(FIRST).root / "backup", lan.host(address).root)

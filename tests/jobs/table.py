@@ -53,6 +53,7 @@ _ALONE = {
     "tests/interop/relay/test_drill.py",
     "tests/interop/test_java_failover.py",
     "tests/chaos/test_silent_hosts.py",
+    "tests/drill/test_production.py",
     "tests/drill/test_raft_page.py",
 }
 # Files that would take over ten minutes -> the number of jobs that share the other tests.

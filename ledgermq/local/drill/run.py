@@ -73,12 +73,16 @@ class Drill:
             finally:
                 self._repair()
             self._await_members()
-            kind = self._plan.fault or HAND_OVER
-            record.faults.append(Fault(kind, (found.leader,), begun_ns, _now()))
-            # A member that returns may disturb the group once more.
+            healed_ns = _now()
+            # A member that returns may disturb the group, and one that hands over may stop later.
             time.sleep(RECOVERY_NS / S)
+            if not found.problems and self._group.troubles(self._poll()):
+                found.caught_up_ns = 0
+                self._await_members()
+                healed_ns = _now()
+            kind = self._plan.fault or HAND_OVER
+            record.faults.append(Fault(kind, (found.leader,), begun_ns, healed_ns))
             works = not found.problems and self._await_flow(load)
-            self._poll()
             record.ended_ns = _now()
             counts = load.check(CHECK_S if works else min(CHECK_S, self._plan.timeout_s))
         record.read, found.failed_sends = counts.received, counts.failed
@@ -182,8 +186,10 @@ class Drill:
         def is_whole() -> bool | None:
             nonlocal troubles
             troubles = self._group.troubles(self._poll())
-            if not found.caught_up_ns and troubles.keys().isdisjoint(
-                {found.leader, self._group.name}
+            if (
+                is_hit
+                and not found.caught_up_ns
+                and troubles.keys().isdisjoint({found.leader, self._group.name})
             ):
                 found.caught_up_ns = _now()
             return not troubles or None

@@ -31,6 +31,13 @@ def blocks_of(page: Path) -> list[Block]:
     return [Block(m[1], m[2], text.count("\n", 0, m.start()) + 2) for m in _BLOCK.finditer(text)]
 
 
+def console_block(page: Path, word: str) -> str:
+    """The only `console` block with this text; a test must adapt it before it can run."""
+    blocks = _ANY_BLOCK.findall(page.read_text("utf-8"))
+    [found] = [text for language, text in blocks if language == "console" and word in text]
+    return str(found)
+
+
 def outputs_of(page: Path) -> dict[int, str]:
     """The `text` block that directly follows a shell or Python block, by that block's line."""
     text = page.read_text("utf-8")

@@ -43,13 +43,14 @@ def facts_of(record: RunRecord, drill: DrillRecord) -> dict[str, str]:
     limit = "" if drill.limit_ms is None else f" (limit {_seconds(drill.limit_ms)})"
     after = f"{drill.new_leader} (term {drill.new_term})" if drill.new_leader else "none"
     caught_up_s = _caught_up_s(record, drill)
+    missed = "not tested" if drill.new_term == drill.term else "no"
     return {
         "leader": f"{drill.leader} (term {drill.term}), then {after}",
         **{f"pause of {k}": _seconds(ms) + limit for k, ms in pauses_ms(record, drill).items()},
         "acknowledged": f"{len(record.answers_ns):,}",
         "lost": f"{drill.lost:,}",
         "repeated": f"{drill.repeated:,}",
-        "old leader caught up": "no" if caught_up_s is None else f"after {caught_up_s:.1f} s",
+        "old leader caught up": missed if caught_up_s is None else f"after {caught_up_s:.1f} s",
         "measured with": CLIENT,
     }
 
