@@ -1,5 +1,6 @@
 """The faults and links of `testing.cluster(toxiproxy=True)`, and the load that checks them."""
 
+import os
 import shutil
 import sys
 import time
@@ -139,3 +140,16 @@ def test_the_load_counts_a_loss_only_when_the_group_works() -> None:
         with sync.Admin(cluster.settings.name_server) as admin:
             admin.create_topic("Mine", queues=4)
         assert load.check(30).lost == before.acknowledged
+
+
+def test_a_fault_beside_a_paused_node_with_full_buffers_returns(ledgermq_chaos_cluster) -> None:
+    cluster = ledgermq_chaos_cluster
+    with sync.Producer("shop", timeout=30) as producer:
+        leader = cluster.leader()
+        cluster.pause("follower")
+        for _ in range(12):
+            producer.send("Orders", os.urandom(1_000_000))
+        begun = time.monotonic()
+        with cluster.latency(leader, ms=20):
+            producer.send("Orders", "delayed")
+        assert time.monotonic() - begun < 15

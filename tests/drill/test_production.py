@@ -36,7 +36,8 @@ useradd --create-home --password '*' admin
 echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
 echo "127.0.0.1 $(hostname)" >>/etc/hosts
 mkdir -p /run/sshd
-systemd-run --quiet "$(command -v sshd)" -D -f /dev/null -h /srv/key -o AuthorizedKeysFile=/srv/key.pub
+printf '%s\\n' 'AuthorizedKeysFile /srv/key.pub' 'Subsystem sftp internal-sftp' >/srv/sshd_config
+systemd-run --quiet "$(command -v sshd)" -D -f /srv/sshd_config -h /srv/key
 """
 USE_SSH = """Host *
 User admin
@@ -69,8 +70,8 @@ public class Grpc {
         var provider = ClientServiceProvider.loadService();
         var settings = SETTINGS.setRequestTimeout(java.time.Duration.ofSeconds(20)).build();
         var builder = provider.newProducerBuilder().setClientConfiguration(settings);
-        var message = provider.newMessageBuilder().setTopic("Orders").setBody("grpc-java".getBytes());
-        builder.setTopics("Orders").build().send(message.build());
+        var message = provider.newMessageBuilder().setTopic("Orders");
+        builder.setTopics("Orders").build().send(message.setBody("grpc-java".getBytes()).build());
         Runtime.getRuntime().halt(0);
     }
 }

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -148,7 +148,7 @@ class Cluster(ClusterView):
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Create the folders and wait until no other program starts nodes there."""
+        """Create the folders and wait until no other program starts or stops nodes there."""
         folder = self.settings.folder
         if (held := (folder, threading.get_ident())) in _locked:
             yield
@@ -165,7 +165,7 @@ class Cluster(ClusterView):
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                log.warning("Another start in %s is not finished; waiting for it.", folder)
+                log.warning("Another start or stop in %s is not finished; waiting for it.", folder)
                 fcntl.flock(lock, fcntl.LOCK_EX)
             _locked.add(held)
             try:
@@ -367,6 +367,11 @@ class Cluster(ClusterView):
         Raises:
             TrialError: a process belongs to another user.
         """
+        # A node that starts meanwhile would survive without its pid file.
+        with self.locked() if os.access(self.settings.run, os.W_OK) else nullcontext():
+            return self._stop()
+
+    def _stop(self) -> list[Node]:
         running = self.running()
         self.send_signal(running, signal.SIGCONT)
         ids = self.broker_ids() if running else {}

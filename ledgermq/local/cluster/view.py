@@ -1,6 +1,8 @@
 """Looks at a cluster without changing it: its processes, its links and its servers' responses."""
 
 from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from ledgermq.base.errors import LedgerMQError
@@ -35,7 +37,10 @@ class ClusterView:
         self.nodes = nodes_of(settings)
         self.name_servers = name_servers_of(settings)
         self.brokers = [node for node in self.nodes if node.group]
-        self.links = links_of(settings)
+        self.links = {
+            name: replace(link, is_paused=partial(self._is_paused_at, port_of(link.upstream)))
+            for name, link in links_of(settings).items()
+        }
         named = {node.name: node for node in self.nodes}
         self.mqproxy, self.toxiproxy = named.get(PROXY), named.get(TOXIPROXY)
         # These connections pass through no proxy.
@@ -103,6 +108,10 @@ class ClusterView:
         """Whether a node runs and is not paused."""
         pid = self.pid(node)
         return pid is not None and not processes.is_paused(pid)
+
+    def _is_paused_at(self, port: int) -> bool:
+        nodes = (n for n in self.nodes if port in {n.port, n.raft_port, n.group_port})
+        return any(self.pid(node) and not self.works(node) for node in nodes)
 
     def api(self) -> Api | None:
         """Return the API of the cluster's toxiproxy while that works; the port may be another's."""

@@ -107,7 +107,10 @@ def restart(name: str) -> None:
     node = find_node(stored_settings(), name)
     cluster = running_cluster()
     settings, but = cluster.settings, "."
-    if not cluster.restart(node):
+    with cluster.locked():
+        running_cluster()  # A `stop` may have had the lock.
+        is_registered = cluster.restart(node)
+    if not is_registered:
         state = look(cluster)
         if not node.peers:
             but = f", but is not registered: {next_command(settings, 'logs', node.name)}"

@@ -5,9 +5,9 @@ it. `proxies` offers its classes to tests.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
@@ -81,6 +81,7 @@ class Link:
 
     Attributes:
         stream: that of a test's toxic which names none.
+        is_paused: returns whether the process at `upstream` is paused.
     """
 
     api: Api
@@ -88,6 +89,7 @@ class Link:
     listen: str
     upstream: str
     stream: str = "downstream"
+    is_paused: Callable[[], bool] = field(default=lambda: False, compare=False)
 
     @property
     def definition(self) -> dict[str, str]:
@@ -96,6 +98,13 @@ class Link:
 
     def call(self, method: str, *path: str, body: object = None) -> Any:
         """Return the response to a call about this proxy."""
+        # toxiproxy changes toxics only between two writes, and blocks its whole API until then. A
+        # write to a paused process may never end, so those connections are closed first.
+        if path and method != "GET" and self.is_paused() and self.call("GET")["enabled"]:
+            try:
+                self.call("POST", body={"enabled": False})
+            finally:
+                self.call("POST", body={"enabled": True})
         return self.api.call(method, "proxies", self.name, *path, body=body)
 
     def create(self) -> None:

@@ -49,3 +49,20 @@ def test_long_faults_leave_the_first_round_of_a_seed_as_it_was() -> None:
     *short, first, second = first_round(None)
     assert {first, second} == {"slow the leader", "slow links of the leader"}
     assert short == first_round(short)
+
+
+def test_a_full_run_begins_with_a_killed_leader_and_keeps_the_faults_of_its_seed() -> None:
+    def faults(**options):
+        source = nemesis.Nemesis(FIELD, Random(1), RunRecord(1, (), 0), **options)
+        brought = []
+
+        def bring(kinds, _tell):
+            brought.append(([kind.name for kind in kinds], source._rng.random()))
+            if len(brought) == 5:
+                source.halt.set()
+
+        source.bring = bring
+        source.run(None, 0, print)
+        return [names for names, _ in brought]
+
+    assert faults(kills_leader=True) == [["kill the leader"], *faults()[:4]]

@@ -157,7 +157,7 @@ class Watch:
         answers_ns: the times of the probe's acknowledgements; the probe appends to it.
         groups: by name, the first MAX_GROUPS.
         has_all_groups: there were no more.
-        copies: the messages that the fault "store twice" has stored.
+        copies: the messages that the faults "store twice" and "deliver again" have stored.
         witnesses: by topic, for the first MAX_TOPICS.
         floor: the faults that repeat messages spare those that were stored until then.
         repeated_until_ms: a fault may make handlers get the messages twice that were stored until

@@ -4,8 +4,9 @@ They are generators as in `faults`. One that yields no victims may find some lat
 """
 
 import re
+import signal
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPException
@@ -26,6 +27,7 @@ from ledgermq.local.chaos.results.record import (
     Place,
     reading,
 )
+from ledgermq.local.chaos.running.workers import Worker
 from ledgermq.local.cluster import FIRST_GROUP, Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.cluster.settings import LOCAL_HOST
@@ -37,22 +39,34 @@ from .waiting import Waiting
 
 _MOST_BACK_S = 3.0
 _MOST_COPIES = 5
+# The copies of each topic for overlapping calls, and the time to wait for their originals.
+_OVERLAPS, _OVERLAP_S = 3, 0.7
 # Messages of a queue that are read to see whether a filter passes any of them.
 _MOST_READ = 100
 _METRICS_TIMEOUT_S = 3.0
 _HAS_CLIENTS = re.compile(rb"(?m)^ledgermq_proxy_clients\b.* [1-9]\d*(\.0)?$")
 
+_Bring = Callable[[Traffic, Watch, Cluster, Random], Iterator[Victims]]
+
 
 def program_faults(
-    traffic: Traffic, watch: Watch, seed: int, names: Collection[str] | None
+    traffic: Traffic,
+    watch: Watch,
+    seed: int,
+    names: Collection[str] | None,
+    workers: Sequence[Worker] = (),
 ) -> list[Kind]:
     """Return the faults with these names, or all, in the order of a seed.
 
     The duplicates come first, so that a short run has one too.
     """
     rng = Random(f"{seed} program")
-    duplicates = [(DELIVER_AGAIN, _deliver_again, 1.0), (STORE_TWICE, _store_twice, 1.0)]
-    others = [(REBALANCE, _rebalance, 3.0), (KILL_PROXY, _kill_proxy, 2.0)]
+    again: _Bring = partial(_deliver_again, workers=workers)
+    duplicates = [(DELIVER_AGAIN, again, 1.0), (STORE_TWICE, _store_twice, 1.0)]
+    others: list[tuple[str, _Bring, float]] = [
+        (REBALANCE, _rebalance, 3.0),
+        (KILL_PROXY, _kill_proxy, 2.0),
+    ]
     return [
         Kind(name, contextmanager(partial(bring, traffic, watch)), most_s / 2, most_s)
         for name, bring, most_s in rng.sample(duplicates, 2) + rng.sample(others, 2)
@@ -67,12 +81,12 @@ def _groups(watch: Watch, rng: Random) -> list[Progress]:
 
 
 def _deliver_again(
-    traffic: Traffic, watch: Watch, _cluster: Cluster, rng: Random
+    traffic: Traffic, watch: Watch, _cluster: Cluster, rng: Random, *, workers: Sequence[Worker]
 ) -> Iterator[Victims]:
     """Move each connected consumer group back by up to 3 s, in one of its topics.
 
     A Python group also moves back in all its other topics that have had no repeat yet. Other
-    clients may pause for seconds after each reset.
+    clients may pause for seconds after each reset. Then two calls of a handler overlap.
     """
     seconds = rng.uniform(_MOST_BACK_S / 3, _MOST_BACK_S)
     victims = set()
@@ -101,7 +115,40 @@ def _deliver_again(
                         progress.audit.delivered_again += count
                         victims.add(group)
                         _note_reset(traffic, watch, progress, lags, count, _reset_doubt(connected))
+    if victims:
+        with suppress(*Unanswered):
+            _overlap_calls(traffic, watch, workers)
     yield tuple(sorted(victims))
+
+
+def _overlap_calls(traffic: Traffic, watch: Watch, workers: Sequence[Worker]) -> None:
+    """Let handlers get new messages twice at the same time; a reset repeats only finished ones.
+
+    Workers that were frozen get a message together with its copy, however quick their handler is.
+    If nothing is sent meanwhile, they may be the senders, so it is tried again while they run.
+    """
+    topics = _unordered_topics(traffic, watch)
+    for frozen in (workers, ()) if workers else ((),):
+        copies = len(watch.copies)
+        with ExitStack() as thaw:
+            for worker in frozen:
+                thaw.callback(worker.send_signal, signal.SIGCONT)
+                worker.send_signal(signal.SIGSTOP)
+            for place in redelivery.copy_new_messages(traffic, topics, _OVERLAPS, _OVERLAP_S):
+                watch.copies.add(place)
+                watch.repeated_until_ms = wall_ms()
+        if len(watch.copies) > copies:
+            return
+
+
+def _unordered_topics(traffic: Traffic, watch: Watch) -> set[str]:
+    """Return the subscribed topics that no consumer group may read in order."""
+    unordered: set[str] = set()
+    ordered: set[str] = set()
+    for progress in watch.groups.copy().values():
+        is_ordered = may_be_ordered(traffic, progress.audit)
+        (ordered if is_ordered else unordered).update(progress.audit.topics)
+    return unordered - ordered
 
 
 def _is_python(connected: ConsumerConnection) -> bool:
@@ -152,13 +199,8 @@ def _store_twice(
     """Store the newest messages of each topic again that a consumer group subscribes."""
     count = rng.randint(1, _MOST_COPIES)
     victims = set()
-    unordered: set[str] = set()
-    ordered: set[str] = set()
-    for progress in _groups(watch, rng):
-        is_ordered = may_be_ordered(traffic, progress.audit)
-        (ordered if is_ordered else unordered).update(progress.audit.topics)
     floor_ms = int(watch.floor.timestamp() * 1000)
-    for topic in unordered - ordered:
+    for topic in _unordered_topics(traffic, watch):
         with suppress(*Unanswered):
             for place in redelivery.store_twice(traffic, topic, count, floor_ms):
                 watch.copies.add(place)

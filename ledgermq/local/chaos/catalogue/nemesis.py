@@ -47,6 +47,8 @@ class Nemesis:
             With it, each fault for the program comes once before the first of the others.
         lacks: whether a kind of fault has missed a situation. Unless the number of faults is
             given, that kind then comes again before the first of the others.
+        kills_leader: kill the leader once, right after the first fault for the program. The
+            random order alone may not reach that fault before the program ends.
         halt: set it to repair the present fault and inject no more.
     """
 
@@ -60,6 +62,7 @@ class Nemesis:
         await_traffic: Callable[[threading.Event], None] | None = None,
         *,
         lacks: Callable[[str], bool] = lambda _kind: False,
+        kills_leader: bool = False,
         halt: threading.Event | None = None,
     ) -> None:
         self._cluster = cluster
@@ -72,6 +75,7 @@ class Nemesis:
         self._for_program = list(for_program)
         self._await_traffic = await_traffic
         self._lacks = lacks
+        self._must_kill_leader = kills_leader
         self.halt = halt or threading.Event()
 
     def _suits(self, kind: Kind) -> bool:
@@ -104,6 +108,7 @@ class Nemesis:
             if goes_on() and not any(f.kind in DUPLICATES for f in self._record.faults):
                 duplicates = [kind for kind in self._for_program if kind.name in DUPLICATES]
                 self._bring_for_program(duplicates, numbered)
+            self._kill_leader_once(numbered)
             if not self._kinds:
                 self.halt.wait(_NO_VICTIM_PAUSE_S)
             elif goes_on():
@@ -139,8 +144,16 @@ class Nemesis:
         unused = self._for_program.copy()
         while unused and goes_on() and (kind := self._bring_for_program(unused, tell)):
             unused.remove(kind)
+            self._kill_leader_once(tell)
             if may_repeat and self._turn(kind) < _MOST_TURNS and self._lacks(kind.name):
                 unused.insert(sum(each.name in MAIN_FAULTS for each in unused), kind)
+
+    def _kill_leader_once(self, tell: Callable[[int, str], None]) -> None:
+        if self._must_kill_leader and not self.halt.is_set():
+            self._must_kill_leader = False
+            kind, drawn = KINDS["kill the leader"], self._rng.getstate()
+            self.bring([replace(kind, most_s=kind.least_s)], tell)
+            self._rng.setstate(drawn)  # The other faults of a seed stay the same.
 
     def _bring_for_program(
         self, kinds: Sequence[Kind], tell: Callable[[int, str], None]

@@ -4,14 +4,15 @@
 client can send, and never skip or reorder a message.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime, timedelta
+from time import monotonic, sleep
 
 from ledgermq import MessageExt, QueueLag
 from ledgermq.client.arguments import Seconds, to_seconds
 from ledgermq.client.outgoing import check_group
-from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered
+from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, queue_end
 from ledgermq.local.chaos.results.record import Place
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine.servers import Server
@@ -32,6 +33,7 @@ _NOT_COPIED = frozenset({PropertyName.DELAY, "HELD_UNTIL", PropertyName.TRAN_MSG
 # The reading client has added these.
 _NOT_STORED = frozenset({PropertyName.MIN_OFFSET, PropertyName.MAX_OFFSET})
 _LONGEST_S = 86_400
+_POLL_S = 0.002
 
 
 class NoVictimError(TrialError):
@@ -124,6 +126,37 @@ def store_twice(
                 " store_twice when the sends have returned, or use deliver_again."
             )
         yield Place(topic, stored.queue_id, stored.queue_offset)
+
+
+def copy_new_messages(
+    traffic: Traffic, topics: Collection[str], count: int, timeout_s: float
+) -> Iterator[Place]:
+    """Store each new message again within milliseconds, and yield up to `count` copies per topic.
+
+    A consumer then gets a copy while its handler still has the original. Ordered topics are spared.
+    """
+    queues = [
+        queue
+        for topic in topics
+        if not _is_ordered(traffic, topic)
+        for queue in traffic.admin.offsets(topic)
+    ]
+    with traffic.leader() as leader:
+        ends = {queue: queue_end(leader, queue.topic, queue.queue_id) for queue in queues}
+        left, end_s = dict.fromkeys(topics, count), monotonic() + timeout_s
+        while ends and monotonic() < end_s:
+            for queue, known in list(ends.items()):
+                if not left[queue.topic]:
+                    del ends[queue]
+                elif (end := queue_end(leader, queue.topic, queue.queue_id)) > known:
+                    ends[queue] = end
+                    [message] = traffic.read(queue, end - 1, end)
+                    if not (message.unpack_error or order_key(message.properties)):
+                        stored = _send_again(traffic, message)
+                        ends[queue] = stored.queue_offset + 1
+                        left[queue.topic] -= 1
+                        yield Place(queue.topic, stored.queue_id, stored.queue_offset)
+            sleep(_POLL_S)
 
 
 def _is_ordered(traffic: Traffic, topic: str) -> bool:

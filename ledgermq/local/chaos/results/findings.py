@@ -113,7 +113,7 @@ def summary(record: RunRecord, audit: Audit) -> Iterator[str]:
     """Yield a line for each topic and consumer group, and for what still waits."""
     for topic in audit.topics:
         kinds = {
-            "by store twice": topic.injected,
+            "by a fault": topic.injected,
             "by a client's retry": topic.retried,
             "repeated after a failed send": topic.resent,
             "sent twice by the program": topic.sent_twice,

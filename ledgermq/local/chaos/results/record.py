@@ -149,7 +149,7 @@ class TopicAudit:
 
     Attributes:
         messages: all of them, with the duplicates.
-        injected: copies that the fault "store twice" made.
+        injected: copies that the faults "store twice" and "deliver again" made.
         retried: further messages with the id of another: a client has repeated a send.
         resent: messages by which the program repeated a send that a fault may have made fail.
         sent_twice: other messages with the keys, tag and body of another, and an id of their own.

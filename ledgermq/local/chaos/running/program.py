@@ -168,7 +168,7 @@ def _without_http_proxy(env: Mapping[str, str], *direct: str) -> dict[str, str]:
 def _nemesis(plan: Plan, cluster: Cluster, aim: Aim, record: RunRecord) -> Nemesis:
     names = plan.kinds if plan.kinds is not None else FOR_SERVICES if plan.is_service else ()
     added = service_faults(aim, plan.seed, names)
-    own = program_faults(aim.traffic, aim.watch, plan.seed, plan.kinds) + added
+    own = program_faults(aim.traffic, aim.watch, plan.seed, plan.kinds, aim.workers) + added
     own.sort(key=lambda kind: (kind.name not in DUPLICATES, kind.name not in MAIN_FAULTS))
     await_traffic = aim.watch.await_traffic if added or plan.is_service else None
     return Nemesis(
@@ -179,6 +179,7 @@ def _nemesis(plan: Plan, cluster: Cluster, aim: Aim, record: RunRecord) -> Nemes
         own,
         await_traffic,
         lacks=aim.lacks,
+        kills_leader=plan.faults is None and plan.kinds in {None, of_cluster()},
         halt=aim.halt,
     )
 

@@ -1,0 +1,127 @@
+"""A profile gives clients their name servers, keys and TLS, unless something else does."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from ledgermq import Producer
+from ledgermq.admin.command import find_name_servers
+from ledgermq.base.config.properties import parse
+from ledgermq.base.net.tls import settings as tls_settings
+from ledgermq.client.connection.encryption import encryption, tls_settings_in_use
+from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.errors import InvalidArgument
+from ledgermq.client.profile import PROFILE_VARIABLE, Profile, profile_ignored, read_profile
+from ledgermq.local.machine.servers import Server
+from ledgermq.remoting.acl.credentials import Credentials, find_credentials, read_keys
+from tests.support.certificates import Authority
+
+TEXT = """\
+namesrvAddr: a:9876;b:9876
+accessKey: shop
+secretKey: 0123
+tls.enable: true
+tls.client.trustCertPath: ca.pem
+"""
+CA = "tls.client.trustCertPath"
+
+
+@pytest.fixture
+def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    Authority(tmp_path)
+    (file := tmp_path / "shop.profile").write_text(TEXT)
+    monkeypatch.setenv(PROFILE_VARIABLE, str(file))
+    return file
+
+
+def settings_of(producer: Producer) -> tuple[str, Credentials | None, bool]:
+    instance = producer._instance
+    return instance.name_servers.text, instance.transport.keys, bool(instance.transport.tls)
+
+
+def test_a_client_and_mqadmin_take_all_from_it(path: Path) -> None:
+    assert settings_of(Producer("shop")) == ("a:9876;b:9876", Credentials("shop", "0123"), True)
+    assert tls_settings_in_use().path(CA) == path.with_name("ca.pem")
+    assert find_name_servers("") == ["a:9876", "b:9876"]
+
+
+def test_arguments_win_and_need_no_readable_profile(path: Path) -> None:
+    path.unlink()
+    producer = Producer("shop", "c:1", access_key="me", secret_key="mine", tls=False)
+    assert settings_of(producer) == ("c:1", Credentials("me", "mine"), False)
+    assert find_name_servers("c:1") == ["c:1"]
+
+
+def test_variables_win(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (other := path.with_name("other")).write_text("accessKey: me\nsecretKey: mine\n")
+    monkeypatch.setenv("NAMESRV_ADDR", "c:1")
+    monkeypatch.setenv("LEDGERMQ_KEY_FILE", str(other))
+    monkeypatch.setenv("LEDGERMQ_TLS_FILE", str(other))
+    assert settings_of(Producer("shop")) == ("c:1", Credentials("me", "mine"), False)
+    monkeypatch.delenv("LEDGERMQ_TLS_FILE")
+    monkeypatch.setenv("tls.enable", "false")
+    assert encryption(None) is None
+
+
+def test_it_wins_over_the_default_files(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (path.parent / "conf").mkdir()
+    (path.parent / "conf/tools.yml").write_text("accessKey: me\nsecretKey: mine\n")
+    monkeypatch.setenv("ROCKETMQ_HOME", str(path.parent))
+    assert keys_of(None, None) == Credentials("shop", "0123")
+    path.write_text("namesrvAddr: a:1\n")
+    assert keys_of(None, None) == Credentials("me", "mine")
+
+
+def test_servers_and_local_clusters_ignore_it(path: Path) -> None:
+    server = Server("127.0.0.1:1")
+    assert (find_credentials(), server._keys, server._tls) == (None, None, None)
+    assert not tls_settings.read({}).is_set("tls.enable")
+
+
+def test_it_returns_when_the_last_block_that_ignores_it_ends(path: Path) -> None:
+    first, second = profile_ignored(), profile_ignored()
+    first.__enter__()
+    second.__enter__()
+    first.__exit__(None, None, None)
+    assert keys_of(None, None) is None
+    second.__exit__(None, None, None)
+    assert os.environ[PROFILE_VARIABLE] == str(path)
+
+
+def test_a_key_file_and_a_tls_file_together_are_a_profile(path: Path) -> None:
+    path.write_bytes(
+        b"accessKey: a\r\nsecretKey: 'b # c'\r\n# TLS\r\n" + CA.encode() + b" = it's\r\n"
+    )
+    found = read_profile(path)
+    assert (found.keys, found.tls) == (Credentials("a", "b # c"), {CA: f"{path.parent}/it's"})
+
+
+def test_a_written_profile_is_private_and_both_yaml_and_properties(tmp_path: Path) -> None:
+    path = tmp_path / "a.profile"
+    values = {"namesrvAddr": "[fd00::1]:9876", "accessKey": "a", "secretKey": "k1"}
+    Profile(path, values | {CA: str(tmp_path / "my ca.pem")}).write()
+    assert read_profile(path).values == values | {CA: str(tmp_path / "my ca.pem")}
+    assert read_keys(path) == Credentials("a", "k1")
+    assert {p.key: p.value for p in parse(path.read_text(), "")}[CA] == "my ca.pem"
+    assert path.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("tls.enabled: true", "tls.enabled is no key of a profile"),
+        ("accessKey: hush", "write both lines"),
+        ("secretKey: [hush]", "must be one text"),
+        ("secretKey: *hush", "not valid YAML"),
+        ("hush", "not a file of"),
+        ("tls.enable: maybe", "tls.enable"),
+        (f"tls.enable: true\n{CA}: gone.pem", "gone.pem"),
+    ],
+)
+def test_a_wrong_profile_names_its_file_and_no_secret(path: Path, text: str, expected: str) -> None:
+    path.write_text(text)
+    with pytest.raises(InvalidArgument, match=expected) as raised:
+        Producer("shop")
+    assert str(path) in str(raised.value)
+    assert "hush" not in str(raised.value)

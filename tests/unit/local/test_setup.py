@@ -1,0 +1,254 @@
+"""`ledgermq init`, and `ledgermq join` in a temporary folder with recorded commands."""
+
+import os
+import pwd
+import re
+import ssl
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+
+from ledgermq.client.profile import read_profile
+from ledgermq.local import cli
+from ledgermq.local.setup import join, service
+from ledgermq.local.setup.bundle import pack, unpack, values_in
+from tests.support.cluster import ROOT
+
+HOSTS = ("192.168.0.11", "192.168.0.12", "192.168.0.13")
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch, capsys):
+    """Run `ledgermq` in a temporary folder; return what it prints."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(cli.processes, "end_by_interrupt", lambda: None)
+
+    def run(*words: str, code: int = 0) -> str:
+        with pytest.raises(SystemExit) as ended:
+            cli.main(words)
+        said = "".join(capsys.readouterr())
+        assert (ended.value.code or 0) == code, said
+        return said
+
+    return run
+
+
+def files(node: str, folder: str = "prod") -> dict[str, bytes]:
+    return unpack(Path(folder, f"{node}.bundle"))
+
+
+def broker(node: str) -> dict[str, str]:
+    return values_in(files(node)["broker.conf"])
+
+
+def handshake(node: str, host: str) -> None:
+    """Connect in memory, with the strict checks that are Python 3.13's default."""
+    Path("server.pem").write_bytes(files(node)["server.pem"])
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain("server.pem")
+    client = ssl.create_default_context(cafile="prod/ca.pem")
+    client.verify_flags |= ssl.VERIFY_X509_STRICT
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    near = client.wrap_bio(down, up, server_hostname=host)
+    for end in (near, server.wrap_bio(up, down, server_side=True)):
+        with pytest.raises(ssl.SSLWantReadError):
+            end.do_handshake()
+    near.do_handshake()
+
+
+def test_the_page_shows_the_finished_configuration(run):
+    run("init", "prod", *HOSTS)
+    written = re.sub(r"k[0-9a-f]{48}", "…", files("n0")["broker.conf"].decode())
+    for page in ("deploy.md", "deploy.zh.md"):
+        assert f"```properties\n{written}```" in (ROOT / "docs" / page).read_text()
+
+
+def test_secrets_are_private_and_the_cas_key_is_in_no_bundle(run):
+    said = run("init", "prod", *HOSTS)
+    modes = {path.name: path.stat().st_mode & 0o077 for path in Path().glob("prod/*")}
+    assert [name for name, mode in modes.items() if mode] == ["ca.pem"]
+    assert not Path("prod").stat().st_mode & 0o077
+    key = Path("prod/ca.key").read_bytes().partition(b"PRIVATE KEY-----")[2]
+    assert all(key not in path.read_bytes() for path in Path().glob("prod/*.bundle"))
+    keys = read_profile(Path("prod/operator.profile")).keys
+    assert keys.secret_key in broker("n2")["initAuthenticationUser"]
+    assert keys.secret_key not in said
+
+
+def test_certificates_name_their_machine_and_the_shared_hosts(run):
+    hosts = ("MQ-1.example.com.", "[FD00::0012]", "10.0.0.3", "d", "e")
+    run(
+        "init", "prod", *hosts, "--name=mq.example.com", "--group-address=lb:30911", "--allow-plain"
+    )
+    for host in ("mq-1.example.com", "mq.example.com", "lb", "localhost", "127.0.0.1"):
+        handshake("n0", host)
+    handshake("n1", "fd00::12")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake("n0", "10.0.0.3")
+    conf = broker("n4")
+    assert (conf["groupAddress"], conf["tls.server.mode"]) == ("lb:30911", "permissive")
+    assert "n1-[fd00::12]:20911" in conf["dLegerPeers"]
+
+
+@pytest.mark.parametrize("hosts", [(), HOSTS[::-1]])
+def test_a_renewal_changes_only_the_certificates(run, hosts):
+    run("init", "prod", *HOSTS, "--floating-ip", "192.168.0.100")
+    before, profile = files("n1"), Path("prod/operator.profile").read_text()
+    assert "join n1.bundle" in run("init", "prod", *hosts)
+    assert [name for name, text in files("n1").items() if text != before[name]] == ["server.pem"]
+    assert Path("prod/operator.profile").read_text() == profile
+    handshake("n1", "192.168.0.100")
+    assert (
+        x509.load_pem_x509_certificate(files("n1")["server.pem"]).subject.rfc4514_string()
+        == "CN=n1"
+    )
+
+
+def test_a_replacement_gets_a_new_id_and_a_machine_that_returns_its_own(run):
+    run("init", "prod", *HOSTS)
+    Path("prod/shop.profile").write_text(f"namesrvAddr: {broker('n0')['namesrvAddr']}\n")
+    said = run("init", "prod", "192.168.0.14", *HOSTS[1:])
+    servers = "192.168.0.12:9876;192.168.0.13:9876;192.168.0.14:9876"
+    assert "replacePeer -b RaftNode00 -i n0 -p n3-192.168.0.14:20911" in said
+    assert f"-k namesrvAddr -v '{servers}'" in said
+    assert re.findall(r"n\d", broker("n3")["dLegerPeers"]) == ["n0", "n1", "n2", "n3"]
+    assert {read_profile(path).name_servers for path in Path().glob("prod/*.profile")} == {servers}
+    assert not Path("prod/n0.bundle").exists()
+    assert "-i n3 -p n0-192.168.0.11:20911" in run("init", "prod", *HOSTS)
+    assert "-i n2 -p n4-new:20911" in run("init", "prod", *HOSTS[:2], "new")
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("new", "three or five machines"),
+        ("new a b", "not 2"),
+        ("new a b c d", "not 4"),
+        ("new a b A.", "a is named twice"),
+        ("new a b c:9876", "without a port"),
+        ("new a b 10.0.0.256", "no IP address or host name"),
+        ("new a b c;d", "no IP address or host name"),
+        ("new a b bücher", "no IP address or host name"),
+        ("new a b fe80::1%eth0", "no IP address or host name"),
+        ("new a b localhost", "cannot reach"),
+        ("new a b 0.0.0.0", "cannot reach"),
+        ("new a b c --floating-ip d", "not an IP address"),
+        ("new a b 10.0.0.1 --floating-ip 10.0.0.1", "Choose an unused one"),
+        ("new a b c --group-address 10.0.0.1", "use --floating-ip"),
+        ("prod 192.168.0.11 b c", "replace one of them"),
+        (f"prod {' '.join(HOSTS)} d e", "replace one of them"),
+        (". a b c", "is not empty"),
+    ],
+)
+def test_wrong_arguments_write_nothing(run, words, expected):
+    run("init", "prod", *HOSTS)
+    before = {path: path.read_bytes() for path in Path().glob("*/*")}
+    assert expected in run("init", *words.split(), code=2)
+    assert {path: path.read_bytes() for path in Path().glob("*/*")} == before
+
+
+@pytest.mark.parametrize("name", ["ca.key", "cluster.json"])
+def test_a_damaged_folder_gets_no_new_secrets(run, name):
+    run("init", "prod", *HOSTS)
+    Path("prod", name).write_text("{}")
+    assert "Restore it from your backup" in run("init", "prod", code=1)
+
+
+class Machine:
+    """The folders of `join`, with the commands that it has run as the service's user."""
+
+    def __init__(self, root: Path, patch: pytest.MonkeyPatch) -> None:
+        self.etc, self.state, self.checked = root / "etc", root / "state", []
+        self.check = 0, ""
+        places = {"ETC": self.etc, "STATE": self.state, "INSTALL": root / "opt/ledgermq"}
+        for name, path in places.items():
+            patch.setattr(join, name, path)
+        user = pwd.struct_passwd(("ledgermq", "", os.getuid(), os.getgid(), "", "/", ""))
+        patch.setattr(os, "geteuid", lambda: 0)
+        patch.setattr(join, "port_trouble", lambda host, _: "" if host == HOSTS[0] else "foreign")
+        patch.setattr(join.processes, "pids_of", lambda _: [])
+        patch.setattr(service, "own_installation", lambda: root)
+        patch.setattr(service, "service_user", lambda: user)
+        patch.setattr(service, "has_systemd", lambda: False)
+        patch.setattr(service, "run", self._run)
+
+    def _run(self, command, user):
+        self.checked.append(Path(command[0]).name)
+        return self.check
+
+    def files(self) -> dict[str, bytes]:
+        return {path.name: path.read_bytes() for path in self.etc.iterdir()}
+
+
+@pytest.fixture
+def machine(run, tmp_path, monkeypatch) -> Machine:
+    run("init", "prod", *HOSTS)
+    return Machine(tmp_path, monkeypatch)
+
+
+def test_without_systemd_join_prints_the_commands(run, machine):
+    said = run("join", "prod/n0.bundle")
+    assert machine.files() == files("n0")
+    assert [p.name for p in machine.etc.iterdir() if p.stat().st_mode & 0o077] == ["ca.pem"]
+    assert machine.checked == re.findall(r"runuser -u ledgermq .*/(mq\w+) -c", said)
+    assert "waits for n1 at 192.168.0.12, n2 at 192.168.0.13" in said
+
+
+def test_a_second_join_replaces_only_the_certificate(run, machine):
+    run("join", "prod/n0.bundle")
+    with (machine.etc / "broker.conf").open("a") as conf:
+        conf.write("fileReservedTime=1\n")
+    (machine.state / "broker/store").write_text("messages")
+    before = machine.files()
+    run("init", "prod", "--allow-plain")
+    assert "other values for tls.enable, tls.server.mode" in run("join", "prod/n0.bundle")
+    assert machine.files() == before | {"server.pem": files("n0")["server.pem"]}
+    assert (machine.state / "broker/store").read_text() == "messages"
+
+
+def test_join_refuses_the_bundles_of_other_machines_and_clusters(run, machine, monkeypatch):
+    run("join", "prod/n0.bundle")
+    before = machine.files()
+    run("init", "other", *HOSTS)
+    assert "another CA" in run("join", "other/n0.bundle", code=1)
+    assert "Use n0.bundle here" in run("join", "prod/n1.bundle", code=2)
+    monkeypatch.setattr(join, "port_trouble", lambda *_: "behind NAT")
+    assert "the node n0, not of n1" in run("join", "prod/n1.bundle", code=1)
+    assert machine.files() == before
+    run("join", "prod/n0.bundle")
+
+
+def test_join_refuses_what_is_no_whole_bundle(run, machine):
+    whole = files("n0")
+    half_pair = whole | {"server.pem": whole["server.pem"][:-200]}
+    for data in (
+        b"",
+        b"text",
+        pack(whole)[:2000],
+        pack(half_pair),
+        pack(whole | {"broker.conf": b""}),
+    ):
+        Path("wrong").write_bytes(data)
+        assert "wrong is not a bundle" in run("join", "wrong", code=2)
+    assert not machine.etc.exists()
+
+
+def test_a_failed_check_starts_nothing(run, machine):
+    machine.check = 1, "cannot read server.pem"
+    said = run("join", "prod/n0.bundle", code=1)
+    assert "cannot read server.pem" in said
+    assert "runuser" not in said
+
+
+def test_a_link_into_a_home_folder_is_hidden_too(tmp_path):
+    home = Path("/home", "anna", "python")
+    (tmp_path / "python").symlink_to(home)
+    assert service.hidden_path([Path("/opt/x"), Path("/homer")]) is None
+    assert service.hidden_path([tmp_path / "python"]) == home
+
+
+def test_the_drop_in_has_the_floating_ip():
+    units = {path.name: text for path, text in service.unit_files("10.0.0.9").items()}
+    assert b"mqaddress ip 10.0.0.9 down" in units.pop("floating-ip.conf")
+    assert units.keys() == {path.name for path in ROOT.glob("deploy/*.service")}
