@@ -9,6 +9,7 @@ import pytest
 from ledgermq.local import cli
 from ledgermq.local.cluster.settings import from_environment
 from ledgermq.local.commands import dashboard, start
+from ledgermq.local.commands.current import is_name_server_of
 
 FILE = "server.port = 8082\nrocketmq.config.namesrvAddr = 10.0.0.1:9876;10.0.0.2:9876\n"
 
@@ -110,4 +111,4 @@ def test_start_shows_the_cluster(folder: Path, monkeypatch, deployment: str, pag
     ],
 )
 def test_only_the_local_cluster_has_drills(addresses: str, is_local: bool) -> None:
-    assert start.dashboard._is_name_server_of(from_environment({}), addresses) == is_local
+    assert is_name_server_of(from_environment({}), addresses) == is_local

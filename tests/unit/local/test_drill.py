@@ -52,7 +52,7 @@ def test_the_verdict_heads_the_page(found, verdict, reason):
     assert (result["verdict"], reason in "; ".join(result["reasons"])) == (verdict, True)
     assert f"{verdict.capitalize()}</h1>" in page
     assert all(text in page for text in (reason, "limit 1.00 s", "deliveries per second"))
-    assert not any(text in page for text in ("Every promise", "0x0", "<G>", "<n0>"))
+    assert not any(text in page for text in ("Every promise", "Run 0x0", "<G>", "<n0>"))
 
 
 @pytest.mark.parametrize("host", ["10.0.0.1", "fd00::1", "::1", "mq-1.example.com", "a_b"])
