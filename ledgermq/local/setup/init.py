@@ -256,6 +256,7 @@ def _replacement(folder: Path, plan: Plan, old: Machine, use_profile: str) -> It
     edit = _quoted(f"s/^namesrvAddr=.*/namesrvAddr={plan.name_servers}/")
     yield f"  sudo sed -i {edit} {ETC / PROXY_CONF}"
     yield f"  sudo systemctl restart {UNITS[PROXY_CONF]}"
+    yield f"  sudo sh -c 'until {INSTALL}/bin/ledgermq ready; do sleep 1; done'"
     yield "5. Give your programs the new addresses at their next restart."
 
 

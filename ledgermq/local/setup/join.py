@@ -138,16 +138,16 @@ def _command(name: str) -> list[str]:
 def _check_as(user: pwd.struct_passwd) -> None:
     """Let each server check its files as the service's user, who may lack rights that root has."""
     runs = any(str(ETC / BROKER_CONF) in processes.words(p) for p in processes.pids_of("broker"))
-    for name in CONFS:
-        # A running broker would fail --check, because its ports and its store are in use.
-        option = "--check" if name == BROKER_CONF and not runs else "-m"
-        code, output = service.run([*_command(name), option], user)
+    # A running broker would fail --check, because its ports and its store are in use.
+    checks = [(name, "--check-access") for name in CONFS] + [(BROKER_CONF, "--check")] * (not runs)
+    for name, option in checks:
+        code, output = service.run([*_command(name), option], user, STATE / Path(name).stem)
         if code:
             raise TrialError(
                 f"As the user {USER}, {' '.join(_command(name))} {option} has failed:\n{output}\n"
                 "Nothing was started. Correct that, and join again."
             )
-        for line in output.splitlines() if option == "--check" else ():
+        for line in output.splitlines():
             if line.startswith("warning: "):
                 click.echo(line)
     click.echo(f"Checked the files as the user {USER}.")

@@ -96,7 +96,9 @@ def service_user() -> pwd.struct_passwd:
     return pwd.getpwnam(USER)
 
 
-def run(command: Sequence[str], user: pwd.struct_passwd | None = None) -> tuple[int, str]:
+def run(
+    command: Sequence[str], user: pwd.struct_passwd | None = None, home: Path = Path("/")
+) -> tuple[int, str]:
     """Run a command without the caller's variables; return its exit code and its output.
 
     Raises:
@@ -107,7 +109,7 @@ def run(command: Sequence[str], user: pwd.struct_passwd | None = None) -> tuple[
         done = subprocess.run(
             command, check=False, cwd="/", timeout=_COMMAND_S, text=True, errors="replace",
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            env=env | ({"HOME": user.pw_dir} if user else {}),
+            env=env | {"HOME": str(home)},
             user=user.pw_uid if user else None, group=user.pw_gid if user else None,
             extra_groups=os.getgrouplist(user.pw_name, user.pw_gid) if user else None,
         )  # fmt: skip

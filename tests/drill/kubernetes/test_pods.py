@@ -4,11 +4,13 @@ import itertools
 import json
 import re
 import ssl
+import sys
 import threading
 import urllib.request
 from contextlib import contextmanager
 from functools import partial
 from ipaddress import ip_network
+from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
@@ -24,6 +26,8 @@ from tests.interop.grpc_clients import PYTHON, grpc_client
 from tests.interop.old_clients import python_package
 from tests.support import wait_until
 from tests.support.certificates import Authority
+from tests.support.cluster import ROOT
+from tests.unit.docs.blocks import console_block
 
 pytestmark = needs(*CONTROL_PLANE)
 
@@ -203,6 +207,18 @@ def test_relay_with_users_and_tls_hides_restarts_of_the_brokers(plane, kubelet):
         plane.kubectl("rollout", "restart", "statefulset/broker")
         kubelet.wait_for_rollout()
     assert orders.check() == {"RaftNode00"}
+
+
+def test_the_drill_of_the_guide_deletes_the_leaders_pod(plane, kubelet):
+    plane.upgrade(QUICK | {"relay": {"enabled": True}})
+    kubelet.wait_for_rollout()
+    recipe = console_block(ROOT / "docs/drills.md", "kubectl delete pod")
+    # This kubelet forwards no ports.
+    recipe = recipe.replace("127.0.0.1:8080", address(plane, "mqrelay"))
+    path = f"PATH='{Path(sys.executable).parent}':$PATH PYTHONPATH='{ROOT}'"
+    said = plane.output("sh", "-c", f"export {path}; {recipe}", stdin="y\n")
+    assert "Verdict: passed" in said, said
+    assert "Warning" not in said, said
 
 
 def test_scale_out_and_in_with_everything_enabled(plane, kubelet):

@@ -173,7 +173,7 @@ class Machine:
         patch.setattr(service, "has_systemd", lambda: False)
         patch.setattr(service, "run", self._run)
 
-    def _run(self, command, user):
+    def _run(self, command, user, home):
         self.checked.append(Path(command[0]).name)
         return self.check
 
@@ -191,7 +191,7 @@ def test_without_systemd_join_prints_the_commands(run, machine):
     said = run("join", "prod/n0.bundle")
     assert machine.files() == files("n0")
     assert [p.name for p in machine.etc.iterdir() if p.stat().st_mode & 0o077] == ["ca.pem"]
-    assert machine.checked == re.findall(r"runuser -u ledgermq .*/(mq\w+) -c", said)
+    assert machine.checked[:3] == re.findall(r"runuser -u ledgermq .*/(mq\w+) -c", said)
     assert "waits for n1 at 192.168.0.12, n2 at 192.168.0.13" in said
 
 

@@ -39,8 +39,8 @@ from .waiting import Waiting
 
 _MOST_BACK_S = 3.0
 _MOST_COPIES = 5
-# The copies of each topic for overlapping calls, and the time to wait for their originals.
-_OVERLAPS, _OVERLAP_S = 3, 0.7
+# The copies of each topic for overlapping calls, and the times to wait for their originals.
+_OVERLAPS, _FROZEN_S, _OVERLAP_S = 3, 0.4, 1.0
 # Messages of a queue that are read to see whether a filter passes any of them.
 _MOST_READ = 100
 _METRICS_TIMEOUT_S = 3.0
@@ -128,13 +128,13 @@ def _overlap_calls(traffic: Traffic, watch: Watch, workers: Sequence[Worker]) ->
     If nothing is sent meanwhile, they may be the senders, so it is tried again while they run.
     """
     topics = _unordered_topics(traffic, watch)
-    for frozen in (workers, ()) if workers else ((),):
+    for frozen, wait_s in ((workers, _FROZEN_S), ((), _OVERLAP_S)):
         copies = len(watch.copies)
         with ExitStack() as thaw:
             for worker in frozen:
                 thaw.callback(worker.send_signal, signal.SIGCONT)
                 worker.send_signal(signal.SIGSTOP)
-            for place in redelivery.copy_new_messages(traffic, topics, _OVERLAPS, _OVERLAP_S):
+            for place in redelivery.copy_new_messages(traffic, topics, _OVERLAPS, wait_s):
                 watch.copies.add(place)
                 watch.repeated_until_ms = wall_ms()
         if len(watch.copies) > copies:

@@ -133,14 +133,10 @@ def copy_new_messages(
 ) -> Iterator[Place]:
     """Store each new message again within milliseconds, and yield up to `count` copies per topic.
 
-    A consumer then gets a copy while its handler still has the original. Ordered topics are spared.
+    A consumer then gets a copy while its handler still has the original. It spares messages
+    with a key for their order; the caller must spare the topics of ordered consumers.
     """
-    queues = [
-        queue
-        for topic in topics
-        if not _is_ordered(traffic, topic)
-        for queue in traffic.admin.offsets(topic)
-    ]
+    queues = [queue for topic in topics for queue in traffic.admin.offsets(topic)]
     with traffic.leader() as leader:
         ends = {queue: queue_end(leader, queue.topic, queue.queue_id) for queue in queues}
         left, end_s = dict.fromkeys(topics, count), monotonic() + timeout_s
