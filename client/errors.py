@@ -206,13 +206,13 @@ _REFUSAL_STEPS = {
 # The same for NO_PERMISSION errors whose remark starts with this text.
 _DENIAL_STEPS = {
     "AclException: No accessKey": "Pass access_key= and secret_key=, or name a file with them in"
-    " LEDGERMQ_KEY_FILE",
+    " LEDGERMQ_KEY_FILE or LEDGERMQ_PROFILE",
     "AclException: No acl config": "Check the access key, or create the account: mqadmin"
     " updateAclConfig",
     "AclException: Check signature": "Use the secret key that the server has for this account",
     "AclException": "Use another account, or give this one the permission: mqadmin updateAclConfig",
     "username cannot": "Pass access_key= and secret_key=, or name a file with them in"
-    " LEDGERMQ_KEY_FILE",
+    " LEDGERMQ_KEY_FILE or LEDGERMQ_PROFILE",
     "check signature": "Use the password that the broker has for this user as the secret key",
     "User:": "Check the user and its rules: mqadmin getUser, mqadmin getAcl",
     "only TLS": "See docs/security.md",

@@ -250,7 +250,7 @@ def check_stranger(site: Site) -> None:
     for name in (
         "/etc/ledgermq/broker.conf",
         "/etc/ledgermq/server.pem",
-        "/var/lib/ledgermq/broker",
+        "/var/lib/ledgermq/broker/store",
     ):
         site.type(f"ssh {MACHINES[0]} 'sudo test -r {name} && ! test -r {name}'")
 
@@ -321,3 +321,40 @@ def test_names_a_floating_ip_and_plain_clients(site):
     type_block(site.host(MACHINES[2]), lost)
     assert "n2 is ready" in site.follow(next(x for x in printed.splitlines() if "n2.bundle" in x))
     site.type("mqadmin doctor")
+
+
+def test_ipv6_without_systemd_and_what_join_refuses(site):
+    addresses = [f"fd00::{n}" for n in (10, 11, 12, 13)]
+    for old, new in zip((OPERATOR, *MACHINES), addresses, strict=True):
+        site.host(old).type(f"ip address add {new}/64 dev eth0 nodad", "IPv6")
+    printed = site.type(f"ledgermq init prod {' '.join(addresses[1:])}")
+    *with_systemd, last = (line for line in printed.splitlines() if "scp " in line)
+    site.follow("\n".join(with_systemd))
+    site.type(last.partition(" && ")[0])
+    host, join = site.host(MACHINES[2]), "/opt/ledgermq/bin/ledgermq join ~admin/n2.bundle"
+
+    def refusal(command: str) -> str:
+        return type_block(host, f"if {command}; then false; fi")
+
+    assert "needs root" in refusal(f"runuser -u admin -- {join}")
+    type_block(host, "cp -a /opt/ledgermq-1 ~admin/venv")
+    in_home = "~admin/venv/bin/python " + join
+    assert "cannot see home folders" in refusal(in_home)
+    type_block(host, "chmod 700 /opt/ledgermq-1")
+    assert "as the user ledgermq" in refusal(join)
+    type_block(
+        host,
+        "chmod 755 /opt/ledgermq-1; chown 0 /etc/ledgermq/ca.pem; chmod 600 /etc/ledgermq/ca.pem",
+    )
+    assert re.search(r"(?s)As the user ledgermq.*ca\.pem", refusal(join))
+    type_block(host, "chmod 644 /etc/ledgermq/ca.pem")
+
+    said = type_block(host, f"unshare -m sh -c 'mount -t tmpfs none /run/systemd; {join}'")
+    for command in re.findall(r"(?m)^  (runuser .*)", said):
+        type_block(host, f"{command} >/dev/null 2>&1 &")
+    site.type("export LEDGERMQ_PROFILE=prod/operator.profile")
+    status = "mqadmin groupStatus || true"
+    wait_until(lambda: re.search(r"(?s)(?=.*LEADER)(.*FOLLOWER){2}", site.type(status)), 60, said)
+    kill = "ssh {host} sudo systemctl restart ledgermq-broker@broker"
+    site.type("mqadmin transferLeader -b RaftNode00 -i n0")
+    assert "Verdict: passed" in site.type(f"ledgermq drill --yes --fault '{kill}'")
