@@ -42,9 +42,11 @@ class Elections:
         self._witnesses: dict[int, dict[str, _Witness]] = {}
         # The term of the entries that precede those of a term.
         self._before: dict[int, int] = {}
+        self._majority = 1
 
     def add(self, status: BrokerStatus, now_ms: int) -> None:
         """Take a node's status, which has arrived at this time."""
+        self._majority = len({status.node, *status.peers}) // 2 + 1
         for node, term, first_age_ms, last_age_ms in status.leaders:
             is_over = status.term > term or status.role != "LEADER"
             seen = _Witness(now_ms - first_age_ms, now_ms - last_age_ms, is_over)
@@ -69,11 +71,20 @@ class Elections:
             own = witnesses.get(node)
             at_ms = own.first_ms if own else min(seen.first_ms for seen in witnesses.values())
             without_ms = None
-            if previous is not None and previous >= self._before.get(term, previous):
+            if (
+                previous is not None
+                and previous >= self._before.get(term, previous)
+                and self._knows_end(previous)
+            ):
                 without_ms = max(0, at_ms - self._end_ms(previous))
             found.append(Election(at_ms, node, term, without_ms))
             previous = term
         return found[::-1]
+
+    def _knows_end(self, term: int) -> bool:
+        """Whether the witnesses are enough; fewer may all have been paused before the end."""
+        witnesses = self._witnesses[term]
+        return self._leaders[term] in witnesses or len(witnesses) >= self._majority
 
     def _end_ms(self, term: int) -> int:
         """Return when a term's leader has last worked. It knows that best, if it still runs."""

@@ -4,7 +4,7 @@ The operations on top of it are in the modules beside this one.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from ipaddress import ip_address
 from typing import Self, TypeVar
@@ -446,6 +446,28 @@ class Session:
         """Move a name server to the front of the list."""
         self._name_servers.remove(address)
         self._name_servers.insert(0, address)
+
+
+async def in_turn(
+    leaders: Mapping[str, str], change: Callable[[str, str], Awaitable[object]]
+) -> None:
+    """Call `change` with each broker name and its leader's address.
+
+    Raises:
+        AdminError: a later one has failed; the error says which broker groups have the change.
+    """
+    names = list(leaders)
+    for done, name in enumerate(names):
+        try:
+            await change(name, leaders[name])
+        except ClientError as e:
+            if not done:
+                raise
+            raise AdminError(
+                f"the change is made at {', '.join(names[:done])}, but not at"
+                f" {', '.join(names[done:])}: {e.problem}",
+                f"Repeat it. {e.next_step}",
+            ) from e
 
 
 def present_leaders(groups: Iterable[BrokerData]) -> dict[str, str]:

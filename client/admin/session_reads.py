@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import TopicRouteData, group_of
@@ -148,21 +149,51 @@ async def _pull(
     return answer
 
 
+class Rank(NamedTuple):
+    """The place of a message in a list that is sorted by time."""
+
+    store_ms: int
+    broker_name: str
+    queue_id: int
+    offset: int
+
+
+def rank_of(message: MessageExt) -> Rank:
+    """Return the place of a message in a list that is sorted by time."""
+    return Rank(
+        message.store_timestamp_ms, message.broker_name, message.queue_id, message.queue_offset
+    )
+
+
 async def newest(
-    session: Session, topic: str, count: int, begin_ms: int | None, end_ms: int | None
+    session: Session,
+    topic: str,
+    count: int,
+    begin_ms: int | None,
+    end_ms: int | None,
+    before: Rank | None = None,
 ) -> list[MessageExt]:
-    """Return up to `count` messages that were stored in a time, the newest first."""
+    """Return up to `count` messages that were stored in a time, the newest first.
+
+    `before` is the last one of the previous page, whose millisecond may have many more.
+    """
 
     async def of(queue: Queue) -> list[MessageExt]:
-        first, end = await bounds(session, queue, ReadRange(TOOLS_GROUP, None, begin_ms, end_ms))
-        wanted = ReadRange(TOOLS_GROUP, max(first, end - count), begin_ms, end_ms)
-        return [message async for message in read_messages(session, queue, wanted, count)]
+        until_ms, place = end_ms, (queue.broker_name, queue.queue_id)
+        if before is not None:
+            until_ms = before.store_ms + (place <= before[1:3])
+        first, end = await bounds(session, queue, ReadRange(TOOLS_GROUP, None, begin_ms, until_ms))
+        if before is not None and place == before[1:3]:
+            end = min(end, before.offset)
+        start = max(first, end - count)
+        wanted = ReadRange(TOOLS_GROUP, start, begin_ms, until_ms)
+        return [message async for message in read_messages(session, queue, wanted, end - start)]
 
     queues = readable_queues(await session.route(topic), topic, None, None)
     found = [message for part in await asyncio.gather(*map(of, queues)) for message in part]
-    return newest_first(found)[:count]
+    return newest_first(m for m in found if before is None or rank_of(m) < before)[:count]
 
 
 def newest_first(messages: Iterable[MessageExt]) -> list[MessageExt]:
     """Sort messages by the time they were stored, descending."""
-    return sorted(messages, key=lambda m: (m.store_timestamp_ms, m.queue_offset), reverse=True)
+    return sorted(messages, key=rank_of, reverse=True)

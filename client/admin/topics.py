@@ -25,7 +25,7 @@ from ledgermq.remoting.headers.topic import (
 )
 from ledgermq.remoting.names import DEFAULT_TOPIC
 
-from .session import Session, TopicMissingError, Unreachable, readable_address
+from .session import Session, TopicMissingError, Unreachable, in_turn, readable_address
 
 
 class TopicTable(TopicConfigSerializeWrapper):
@@ -149,9 +149,8 @@ async def delete_topic(
                 f"Start it. If it is gone for good: mqadmin retireGroup -b {absent[0]} --lost",
             )
     try:
-        for address in leaders.values():
-            code = RequestCode.DELETE_TOPIC_IN_BROKER
-            await session.call_broker(address, code, TopicRequest(topic=topic))
+        code, named = RequestCode.DELETE_TOPIC_IN_BROKER, TopicRequest(topic=topic)
+        await in_turn(leaders, lambda _, address: session.call_broker(address, code, named))
         deleted_from(f"cluster [{cluster}]")
         header = DeleteTopicInNamesrvRequest(topic=topic, cluster_name=cluster)
         await session.update_name_servers(RequestCode.DELETE_TOPIC_IN_NAMESRV, header)

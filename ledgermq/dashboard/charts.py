@@ -1,7 +1,8 @@
-"""Turns points into the paths of an SVG. No I/O."""
+"""Turns points into the paths of an SVG."""
 
 from collections.abc import Collection, Sequence
-from datetime import datetime
+
+from .formats import in_zone
 
 Points = Sequence[tuple[int, float]]
 
@@ -72,4 +73,4 @@ def time_ticks(begin_ms: int, end_ms: int) -> list[tuple[float, str]]:
 
 
 def _clock(at_ms: int) -> str:
-    return f"{datetime.fromtimestamp(at_ms / 1000).astimezone():%H:%M}"
+    return f"{in_zone(at_ms):%H:%M}"

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ledgermq.client.admin.status import BrokerStatus, Traffic
+from ledgermq.remoting.bodies.route import NODE
 
 KEPT_MS = 3_600_000
 # After a longer silence a broker counts as down; it is asked twice a second.
@@ -15,6 +16,8 @@ _KEPT_RUNS = 100
 LEADER, MASTER, CANDIDATE, DOWN, UNKNOWN = "leader", "master", "candidate", "down", "unknown"
 # A node that its group's leader does not list: it was not added yet, or was removed.
 OUTSIDE = "outside"
+# A broker that runs, but refuses the keys of the dashboard.
+REFUSING = "refusing"
 
 
 class RoleSpan(NamedTuple):
@@ -44,6 +47,7 @@ class Broker:
         responded_ms: when it responded last; 0 for never.
         problem: why it did not respond the last time, else "".
         is_unreachable: that was an error, and not a timeout.
+        refuses: that error was a refusal of the dashboard's keys.
         roles: oldest first.
         process: in a local cluster, see `DrillNode.state`; else "".
         ended_runs: the last counts of the processes that it had before.
@@ -58,6 +62,7 @@ class Broker:
     responded_ms: int = 0
     problem: str = ""
     is_unreachable: bool = False
+    refuses: bool = False
     roles: deque[RoleSpan] = field(default_factory=deque)
     process: str = ""
     ended_runs: deque[Run] = field(default_factory=lambda: deque(maxlen=_KEPT_RUNS))
@@ -97,7 +102,7 @@ class Broker:
         if self.responded_ms and info.boot_ms != self.info.boot_ms:
             self.ended_runs.append(self.run)
         self.info, self.responded_ms, self.problem = info, now_ms, ""
-        self.is_unreachable = False
+        self.is_unreachable = self.refuses = False
         self.look(now_ms)
 
     def look(self, now_ms: int) -> None:
@@ -121,6 +126,8 @@ class Broker:
     def _role_at(self, now_ms: int) -> str:
         if self.process in {"paused", "ended"}:
             return DOWN
+        if self.refuses:
+            return REFUSING
         if self.problem or now_ms - self.responded_ms > _SILENT_MS:
             return DOWN if self.responded_ms or self.problem else UNKNOWN
         if self.in_group:
@@ -154,6 +161,17 @@ def voters_of(group: Collection[Broker]) -> set[str]:
     if leader is None:
         return {node for broker in group for node in (broker.node, *broker.info.peers)}
     return {leader.node, *leader.match_indexes} - set(leader.learners)
+
+
+def name_silent_nodes(group: Collection[Broker]) -> None:
+    """Give the registered brokers that have never responded the node ids that their peers report."""
+    unseen = {peer for broker in group for peer in broker.info.peers} - {b.node for b in group}
+    # A follower's broker id is the number in its node id plus one; the leader has 0.
+    for broker in sorted((b for b in group if not b.in_group), key=lambda b: -b.broker_id):
+        fitting = [n for n in unseen if not broker.broker_id or n[1:] == str(broker.broker_id - 1)]
+        if len(fitting) == 1 and not broker.responded_ms:
+            broker.info = BrokerStatus({NODE: fitting[0]})
+            unseen.remove(fitting[0])
 
 
 def has_left(broker: Broker, group: Iterable[Broker], now_ms: int) -> bool:

@@ -8,6 +8,7 @@ from typing import Self
 import jinja2
 
 from . import charts, formats, links
+from .routes import PREVIEWS
 from .texts import LANGUAGES, preferred, translator
 from .view import Page
 
@@ -83,6 +84,7 @@ class Renderer:
             "link_states": links.STATES,
             "menu": _MENU,
             "name_server": name_server,
+            "previews": PREVIEWS,
         }
         # The first page need not wait for them.
         for name in self._templates.list_templates():
@@ -106,4 +108,6 @@ class Renderer:
 
     def _render(self, template: str, look: Look, **values: object) -> str:
         t = translator(look.language)
-        return self._templates.get_template(template).render(look=look, t=t, **values)
+        html = self._templates.get_template(template).render(look=look, t=t, **values)
+        # A carriage return would end a line of the event stream, and browsers replace it in HTML.
+        return html.replace("\r", "&#13;")

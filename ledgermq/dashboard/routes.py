@@ -25,6 +25,7 @@ class Ask:
         t: returns a text in the user's language.
         values: the values of the query or the form.
         operates: whether the user may change anything.
+        own_user: the access key with which the dashboard signs; "" for none.
         drill: only for a cluster that runs on this machine for a trial.
     """
 
@@ -35,6 +36,7 @@ class Ask:
     values: Mapping[str, str]
     operates: bool = True
     drill: Drill | None = None
+    own_user: str = ""
 
     def value(self, name: str) -> str:
         """Return a value without blanks around it; "" if there is none."""
@@ -49,6 +51,12 @@ class Ask:
         """Return a value that is one of the choices, else the first of them."""
         value = self.value(name)
         return value if value in choices else next(iter(choices), "")
+
+    def total(self, count: int) -> int | str:
+        """Return a sum over the broker groups. While one is missing, that is only a minimum."""
+        if not self.watch.missing():
+            return count
+        return f"≥ {count:,}" if count else self.t("state_unknown")
 
     def page_of(self, path: str, found: Sequence[T]) -> tuple[Sequence[T], Pager]:
         """Return the part of a list that the query's `page` shows, and the links to the others."""
@@ -96,6 +104,7 @@ class Done(NamedTuple):
 
 
 ShowPage = Callable[[Ask], Awaitable[Page]]
+ShowPreview = Callable[[Ask], Awaitable[list[str]]]
 DoAction = Callable[[Ask], Awaitable[Done]]
 
 
@@ -113,6 +122,7 @@ class PageRoute(NamedTuple):
 
 PAGES: dict[str, PageRoute] = {}
 ACTIONS: dict[str, DoAction] = {}
+PREVIEWS: dict[str, ShowPreview] = {}
 
 
 def page(
@@ -127,11 +137,21 @@ def page(
     return add
 
 
-def action(path: str) -> Callable[[DoAction], DoAction]:
+def action(*paths: str) -> Callable[[DoAction], DoAction]:
     """Let users who may operate call the function with a form."""
 
     def add(do: DoAction) -> DoAction:
-        ACTIONS[path] = do
+        ACTIONS.update(dict.fromkeys(paths, do))
         return do
+
+    return add
+
+
+def preview(*paths: str) -> Callable[[ShowPreview], ShowPreview]:
+    """Show the function's sentences in the dialogs of these actions, while the user fills them in."""
+
+    def add(show: ShowPreview) -> ShowPreview:
+        PREVIEWS.update(dict.fromkeys(paths, show))
+        return show
 
     return add

@@ -88,6 +88,7 @@ class Form:
     Attributes:
         explanation: what happens, and what cannot be undone.
         danger: the action destroys something.
+        edits: the fields show present settings, and only the changed ones are sent.
     """
 
     kind: ClassVar = "form"
@@ -96,6 +97,7 @@ class Form:
     fields: Sequence[Field] = ()
     explanation: str = ""
     danger: bool = False
+    edits: bool = False
 
     @property
     def asks(self) -> bool:
@@ -260,12 +262,14 @@ class Picture:
 
 @dataclass(frozen=True, slots=True)
 class Toolbar:
-    """Buttons and figures that stay in view."""
+    """Buttons and figures that stay in view; `detail` appears when the note is pointed at."""
 
     kind: ClassVar = "toolbar"
     buttons: Sequence[Form]
     figures: Sequence[Figure]
     note: str
+    tone: Tone = "plain"
+    detail: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,6 +288,7 @@ class Notice:
     text: str
     tone: Tone = "warn"
     next_step: str = ""
+    buttons: Sequence[Form] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +314,7 @@ class Pager:
     text: str
     previous: str = ""
     next: str = ""
+    first: str = ""
 
 
 @dataclass(frozen=True, slots=True)

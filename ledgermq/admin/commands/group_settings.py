@@ -14,6 +14,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.base.errors import PeerError
+from ledgermq.client.admin import previews
 from ledgermq.client.admin.connections import connected_consumers, is_orderly
 from ledgermq.client.admin.groups import (
     delete_group,
@@ -166,6 +167,8 @@ async def delete_sub_group(
     where = f" in cluster [{cluster}]" if cluster else ""
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
+        if remove:
+            await output.show_preview(previews.of_group_deletion(session, group))
         for addr in leaders:
             await delete_group(session, addr, group, with_offsets=remove)
             if not common.as_json:
@@ -178,6 +181,7 @@ async def delete_sub_group(
                 if not common.as_json:
                     output.print_line(f"topic [{topic}] stays: it has the retries of {other}.")
                 continue
+            await output.show_preview(previews.of_topic_deletion(session, topic))
             await delete_topic(session, topic, cluster or "", await session.leaders(cluster or ""))
             if not common.as_json:
                 output.print_line(f"delete topic [{topic}] from cluster [{cluster}] success.")

@@ -12,6 +12,7 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.client.admin import previews
 from ledgermq.client.admin.hidden_messages import reporting_queues
 from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, get_value, put_value
@@ -264,6 +265,8 @@ async def delete_topic(common: CommonOptions, cluster: str, texts: Sequence[str]
         with suppress(BrokerRefused):  # a name server may hide its topics
             for topic in sorted(set(topics).difference(await session.topics())):
                 output.warn(f"the name server {session.name_server} has no topic {topic}")
+        effects = (previews.of_topic_deletion(session, topic) for topic in topics)
+        await asyncio.gather(*map(output.show_preview, effects))
         outcomes = await asyncio.gather(
             *(_delete(session, common, leaders, cluster, topic) for topic in topics)
         )

@@ -15,7 +15,7 @@ from ledgermq.client.admin.health import leader_reports
 from ledgermq.client.admin.status import Traffic
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.formats import duration, moment, rate, size
-from ledgermq.dashboard.history import CANDIDATE, DOWN, OUTSIDE, Broker
+from ledgermq.dashboard.history import CANDIDATE, DOWN, OUTSIDE, REFUSING, Broker
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (
     Badge,
@@ -47,6 +47,7 @@ TONES: Mapping[str, Tone] = {
     DOWN: "bad",
     CANDIDATE: "warn",
     OUTSIDE: "warn",
+    REFUSING: "warn",
 }
 _DISK_TONES: dict[str, Tone] = {DiskState.FINE: "good", DiskState.NEARLY_FULL: "warn"}
 # The longest wait for the leaders' reports about consumer groups.
@@ -93,6 +94,8 @@ async def cluster(ask: Ask) -> Page:
                "bad" if leaderless else "warn" if slow else "good"),
         consumers,
     ]  # fmt: skip
+    if watch.refusing():
+        figures = [Figure(figure.label, t("state_unknown")) for figure in figures]
     columns = [
         Column(t("group")), Column(t("node")), Column(t("role")), Column(t("address")),
         Column(t("rate_in"), right=True), Column(t("rate_out"), right=True),
@@ -147,7 +150,7 @@ def _notices(ask: Ask, running: list[Broker]) -> list[Notice]:
             found.append(Notice(missing))
         reasons = broker.info.slow.values()
         found += [Notice(ask.t("slow_node", group=broker.group, reason=text)) for text in reasons]
-        if broker.info.disk_state not in _DISK_TONES:
+        if broker.responded_ms and broker.info.disk_state not in _DISK_TONES:
             found.append(Notice(ask.t("full_disk", group=broker.group, node=broker.node), "bad"))
         if problem := broker.info.archive.problem:
             found.append(Notice(ask.t("archive_problem", group=broker.group, problem=problem)))
@@ -177,11 +180,12 @@ def _date(at_ms: int) -> date:
 
 def _row(ask: Ask, broker: Broker) -> list[object]:
     stored, delivered = broker.info.stored, broker.info.delivered
+    link = Link(broker.node, url("/broker", address=broker.address))
+    known: list[object] = [broker.group, link, role_badge(ask, broker), Code(broker.address)]
+    if broker.role == REFUSING or not broker.responded_ms:
+        return [*known, *[None] * 6]
     return [
-        broker.group,
-        Link(broker.node, url("/broker", address=broker.address)),
-        role_badge(ask, broker),
-        Code(broker.address),
+        *known,
         *(None if broker.role == DOWN else _rate(one) for one in (stored, delivered)),
         f"{stored.today:,} / {delivered.today:,}",
         f"{stored.yesterday:,} / {delivered.yesterday:,}",
@@ -204,6 +208,9 @@ async def one_broker(ask: Ask) -> Page:
     broker = ask.watch.brokers.get(address)
     if broker is None:  # other addresses are not asked: they may be anybody's
         raise AdminError(f"the cluster has no broker {address}", "Choose one on the page Cluster")
+    if broker.role == REFUSING or not broker.responded_ms:
+        unknown = Figures([Figure(t("role"), role_badge(ask, broker), broker.group)])
+        return Page(broker.node, [unknown], lead=address, above=Link(t("cluster"), "/"))
     info = broker.info
     blocks: list[object] = [
         Figures(

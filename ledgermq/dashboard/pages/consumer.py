@@ -14,6 +14,7 @@ from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.connections import connected_consumers, running_info
 from ledgermq.client.admin.health import group_health
 from ledgermq.client.result import MessageQueue
+from ledgermq.dashboard.acting import require_group
 from ledgermq.dashboard.formats import NOTHING, moment
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (
@@ -56,6 +57,8 @@ async def consumer(ask: Ask) -> Page:
         ask.admin.stuck_keys(group),
     )
     clients = members.connection_set if members else []
+    if not (queues or clients):
+        await require_group(ask, group)
     chosen = ask.matching(clients, lambda c: f"{c.client_id} {c.client_addr}")
     asked = clients if len(clients) <= _MOST else chosen[:_MOST]
     infos = await _infos(ask, group, [client.client_id for client in asked])
@@ -64,9 +67,9 @@ async def consumer(ask: Ask) -> Page:
     state = state_badge(ask, health)
     figures = [
         Figure(t("state"), state.text, tone=state.tone),
-        Figure(t("behind"), lag, t("lag_hint")),
+        Figure(t("behind"), ask.total(lag), t("lag_hint")),
         Figure(t("lag_time"), lag_time(health), t("lag_time_hint")),
-        Figure(t("in_flight"), sum(queue.in_flight for queue in queues), t("in_flight_hint")),
+        Figure(t("in_flight"), ask.total(sum(q.in_flight for q in queues)), t("in_flight_hint")),
         Figure(t("members"), len(clients), t("connected"), "good" if members else "warn"),
         Figure(t("mode"), *mode),
     ]  # fmt: skip
@@ -131,8 +134,8 @@ def _topics(
     chosen.sort(key=lambda q: q.queue.topic[0] == "%")
     shown, more = ask.first_of(chosen, _MOST)
     columns = [
-        Column(t("group")), Column(t("queue"), right=True), Column("brokerOffset", right=True),
-        Column("consumerOffset", right=True), Column("diffTotal", right=True),
+        Column(t("group")), Column(t("queue"), right=True), Column(t("max_offset"), right=True),
+        Column(t("group_offset"), right=True), Column(t("behind"), right=True),
         Column(t("last_consumed")), Column(t("member")),
     ]  # fmt: skip
     for topic, lags in groupby(shown, lambda q: q.queue.topic):
@@ -144,7 +147,7 @@ def _topics(
         ]  # fmt: skip
         link = Link(t("to_topic"), url("/topic", name=topic))
         forms = topic_forms(ask, group, topic) if ask.operates else []
-        note = t("behind_count", count=f"{behind[topic]:,}")
+        note = t("behind_count", count=ask.total(behind[topic]))
         yield Card(topic, [Table(columns, rows)], [link, *forms], note)
     yield from more
 

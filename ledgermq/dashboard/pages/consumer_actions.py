@@ -1,82 +1,123 @@
 """What users may do with a consumer group: move it, change its settings, delete it."""
 
-from datetime import datetime
-
 from msgspec.structs import replace
 
-from ledgermq.client.admin.groups import group_config, group_settings, put_group
+from ledgermq.base.clock import wall_ms
+from ledgermq.client.admin import previews
+from ledgermq.client.admin.connections import connected_consumers
+from ledgermq.client.admin.groups import group_config, group_settings, progress, put_group
+from ledgermq.client.admin.session import in_turn
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.routes import Ask, Done, action
+from ledgermq.dashboard.acting import require_all_groups, require_group, sentences
+from ledgermq.dashboard.formats import in_zone, zone_name
+from ledgermq.dashboard.routes import Ask, Done, action, preview
 from ledgermq.dashboard.view import Field, Form, hidden
 
 from .messages import time_of
+
+# The browser's clock may be ahead.
+_SKEW_MS = 60_000
+_NAMED_MEMBERS = 5
 
 
 def topic_forms(ask: Ask, group: str, topic: str) -> list[Form]:
     """Return the buttons that move a group in a topic."""
     t, of = ask.t, hidden(group=group, topic=topic)
-    midnight = f"{datetime.now().astimezone():%Y-%m-%dT00:00}"
-    at = Field("at", t("continue_at"), midnight, "datetime-local")
+    midnight = f"{in_zone(wall_ms()):%Y-%m-%dT00:00}"
+    at = Field("at", t("continue_at"), midnight, "datetime-local", hint=zone_name())
     return [
-        Form(t("reset_offset"), "/consumer/reset", [*of, at], t("reset_hint")),
-        Form(t("skip_backlog"), "/consumer/skip", of, t("skip_hint"), danger=True),
+        Form(t("reset_offset"), "/consumer/reset", [*of, at], t("reset_hint", name=group)),
+        Form(t("skip_backlog"), "/consumer/skip", of, t("skip_hint", name=group), danger=True),
     ]
 
 
 async def group_forms(ask: Ask, group: str) -> list[Form]:
     """Return the buttons of a group."""
     t, of = ask.t, hidden(group=group)
-    forms = [Form(t("delete"), "/consumer/delete", of, t("delete_group_hint"), danger=True)]
+    hint = t("delete_group_hint", name=group)
+    forms = [Form(t("delete"), "/consumer/delete", of, hint, danger=True)]
     if found := await group_settings(ask.session, group):
         enabled = {"true": t("may_consume"), "false": t("may_not_consume")}
         fields = [
             Field("retries", t("retries"), found.retry_max_times, "number", hint=t("retries_hint")),
             Field("enabled", t("state"), str(found.consume_enable).lower(), "choice", enabled),
         ]
-        forms.insert(0, Form(t("change"), "/consumer/change", [*of, *fields]))
+        forms.insert(0, Form(t("change"), "/consumer/change", [*of, *fields], edits=True))
     return forms
 
 
-@action("/consumer/reset")
+def _reset_time(ask: Ask) -> int | None:
+    """Return the form's time; None for the form that skips the backlog."""
+    if "at" not in ask.values:
+        return None
+    if (at_ms := time_of(ask, "at")) is None or at_ms > wall_ms() + _SKEW_MS:
+        raise AdminError(ask.t("no_past_time"), ask.t("no_past_time_next", zone=zone_name()))
+    return at_ms
+
+
+@preview("/consumer/reset", "/consumer/skip")
+async def preview_reset(ask: Ask) -> list[str]:
+    """Count what the group would skip or repeat."""
+    group, topic = ask.value("group"), ask.value("topic")
+    return await sentences(ask, previews.of_reset(ask.session, group, topic, _reset_time(ask)))
+
+
+@action("/consumer/reset", "/consumer/skip")
 async def reset(ask: Ask) -> Done:
-    """Let a group continue at a time."""
-    at_ms = time_of(ask, "at")
-    if at_ms is None:
-        raise AdminError("there is no time to continue at", "Choose one")
-    moved = await ask.admin.reset(ask.value("group"), ask.value("topic"), at_ms)
+    """Let a group continue at a time, or skip what it has not consumed."""
+    group, topic, at_ms = ask.value("group"), ask.value("topic"), _reset_time(ask)
+    await require_all_groups(ask, [topic])
+    moved = await ask.admin.reset(group, topic, "latest" if at_ms is None else at_ms)
     return Done(ask.t("moved", count=len(moved)))
 
 
-@action("/consumer/skip")
-async def skip(ask: Ask) -> Done:
-    """Let a group skip what it has not consumed."""
-    moved = await ask.admin.reset(ask.value("group"), ask.value("topic"), "latest")
-    return Done(ask.t("moved", count=len(moved)))
+@preview("/consumer/change")
+async def preview_change(ask: Ask) -> list[str]:
+    """Name the members that count their retries themselves: all that pull."""
+    members = await connected_consumers(ask.session, ask.value("group"))
+    if not (ask.value("retries") and members) or members.consume_type == "CONSUME_POP":
+        return []
+    ids = [client.client_id for client in members.connection_set]
+    names = ", ".join(ids[:_NAMED_MEMBERS]) + " …" * (len(ids) > _NAMED_MEMBERS)
+    return [ask.t("retries_ignored", names=names)]
+
+
+async def _require_everywhere(ask: Ask, group: str) -> None:
+    queues = (await progress(ask.session, group)).offset_table
+    await require_all_groups(ask, {queue.topic for queue in queues})
 
 
 @action("/consumer/change")
 async def change(ask: Ask) -> Done:
-    """Store the group's settings at every leader."""
-    group = ask.value("group")
+    """Store the changed settings at every leader."""
+    group, enabled = ask.value("group"), ask.value("enabled")
+    await _require_everywhere(ask, group)
+    await require_group(ask, group)
     settings = await group_settings(ask.session, group)
-    if settings is None:
-        raise AdminError(f"no broker has the consumer group {group}", "It may have been deleted")
-    enabled = ask.value("enabled")
-    for address in (await ask.session.leaders()).values():
-        known = await group_config(ask.session, address, group) or settings
-        new = replace(
-            known,
-            retry_max_times=ask.number("retries", known.retry_max_times),
-            consume_enable=enabled != "false" if enabled else known.consume_enable,
-        )
-        await put_group(ask.session, address, new)
+
+    async def put(_name: str, address: str) -> None:
+        if known := await group_config(ask.session, address, group) or settings:
+            new = replace(
+                known,
+                retry_max_times=ask.number("retries", known.retry_max_times),
+                consume_enable=enabled != "false" if enabled else known.consume_enable,
+            )
+            await put_group(ask.session, address, new)
+
+    await in_turn(await ask.session.leaders(), put)
     return Done(ask.t("group_changed", name=group))
+
+
+@preview("/consumer/delete")
+async def preview_deletion(ask: Ask) -> list[str]:
+    """Count the backlog and the members."""
+    return await sentences(ask, previews.of_group_deletion(ask.session, ask.value("group")))
 
 
 @action("/consumer/delete")
 async def delete(ask: Ask) -> Done:
     """Delete a group with its offsets."""
     group = ask.value("group")
-    await ask.session.leaders()  # otherwise a group without a leader would keep it
+    await _require_everywhere(ask, group)
     await ask.admin.delete_group(group)
     return Done(ask.t("deleted", name=group), "/consumers")

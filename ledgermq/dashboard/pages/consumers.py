@@ -55,7 +55,7 @@ async def _row(ask: Ask, group: str, report: GroupReport | None) -> list[object]
         len(members.connection_set) if members else 0,
         ", ".join(mode_of(ask, members.consume_type, members.message_model)) if members else None,
         rate(stats.consume_tps),
-        lag,
+        ask.total(lag),
         lag_time(health),
         state_badge(ask, health),
         cause_badges(ask, health) or None,

@@ -1,9 +1,9 @@
 """Buttons that break and repair a cluster on this machine, and the counts of its load."""
 
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.drill import SLOW_MS, DrillState
+from ledgermq.dashboard.drill import SLOW_MS, DrillState, LoadState
 from ledgermq.dashboard.routes import Ask, Done, action
-from ledgermq.dashboard.view import Figure, Form, Toolbar, hidden
+from ledgermq.dashboard.view import Figure, Form, Tone, Toolbar, hidden
 
 # What can be done to a process in each state. A button keeps the place of the one that it undoes.
 _OF_PROCESS = {
@@ -50,13 +50,53 @@ def drill_toolbar(ask: Ask) -> list[Toolbar]:
     load = state.load
     if load is None:
         return [Toolbar(drill_buttons(ask), [], t("load_hint"))] if ask.operates else []
+    verdict, tone = _verdict(ask, load)
     counts = [
         Figure(t("load_acknowledged"), load.acknowledged),
         Figure(t("load_received"), load.received),
         Figure(t("load_repeated"), load.repeated),
-        Figure(t("load_lost"), load.lost, tone="bad" if load.lost else "good"),
+        Figure(
+            t("load_lost"),
+            load.lost,
+            tone="bad" if load.lost else "good" if tone == "good" else "plain",
+        ),
     ]
-    return [Toolbar(drill_buttons(ask), counts, load.problem or t(f"load_state_{load.state}"))]
+    return [Toolbar(drill_buttons(ask), counts, verdict, tone, load.problem)]
+
+
+def _verdict(ask: Ask, load: LoadState) -> tuple[str, Tone]:
+    """Return one short sentence about the load; after its end, that of `ledgermq load`."""
+    t, awaited = ask.t, load.acknowledged - load.received - load.lost
+    if load.lost:
+        return t("load_has_lost", count=f"{load.lost:,}"), "bad"
+    if load.state == "runs" and load.problem:
+        return t("load_fails"), "warn"
+    if load.state != "ended":
+        return t(f"load_state_{load.state}"), "plain"
+    if awaited or not load.acknowledged:
+        return t("load_not_checked", count=f"{awaited:,}") if awaited else t("load_empty"), "warn"
+    return t("load_nothing_lost"), "good"
+
+
+def repair_buttons(ask: Ask, group: str) -> list[Form]:
+    """Return the buttons that end the faults of a local broker group."""
+    state = ask.watch.drill_state
+    if state is None or not ask.operates or state.is_adding_proxies:
+        return []
+    nodes = {address: node for address, node in state.nodes.items() if node.group == group}
+    found = [
+        Form(
+            ask.t("repair_by_start", node=node.node),
+            "/raft/drill",
+            hidden(what="start", address=address),
+        )
+        for address, node in nodes.items()
+        if node.state == "ended"
+    ]
+    is_paused = any(node.state == "paused" for node in nodes.values())
+    if is_paused or any(pair & nodes.keys() for pair in (*state.cuts, *state.delays_ms)):
+        found.append(Form(ask.t("repair_by_heal"), "/raft/drill", hidden(what="heal")))
+    return found
 
 
 @action("/raft/drill")
@@ -65,9 +105,7 @@ async def drill(ask: Ask) -> Done:
     what, address, other = ask.value("what"), ask.value("address"), ask.value("other")
     state = await ask.watch.look_at_drill()
     if not ask.drill or not state or what not in _choices(state, address, other):
-        raise AdminError(
-            f"{address or 'the cluster'} cannot be changed like this now", "Look at its state"
-        )
+        raise AdminError(ask.t("drill_refused"), ask.t("drill_refused_next"))
     await ask.drill.do(what, address, other)
     await ask.watch.look_at_drill()
     names = [state.nodes[end].node or end for end in (address, other) if end]

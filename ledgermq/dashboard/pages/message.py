@@ -1,12 +1,14 @@
 """The page of one message: properties, body, producer and consumer groups."""
 
 import asyncio
+import re
+from collections.abc import Container
 
 from ledgermq.client.admin.groups import groups_of
-from ledgermq.client.admin.messages import message_at
+from ledgermq.client.admin.messages import by_key, message_at, place_of
 from ledgermq.client.admin.traces import Report, reports
-from ledgermq.dashboard.formats import moment, size
-from ledgermq.dashboard.routes import Ask, page
+from ledgermq.dashboard.formats import hex_lines, moment, size
+from ledgermq.dashboard.routes import ROWS, Ask, page
 from ledgermq.dashboard.view import (
     Badge,
     Card,
@@ -19,12 +21,18 @@ from ledgermq.dashboard.view import (
     Page,
     Table,
     Text,
+    Tone,
     url,
 )
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import DLQ_PREFIX
 
 from .message_actions import message_forms, place_in
 from .messages import keys_text
+
+_TEXT_CHARS, _HEX_BYTES = 256 << 10, 4096
+_CONTROLS = re.compile(r"[\0-\x08\x0b\x0c\x0e-\x1f\x7f]")
+_TONES: dict[str, Tone] = {"dead": "bad", "passed": "plain", "waiting": "warn", "unknown": "plain"}
 
 
 @page("/message", every_s=5.0)
@@ -49,14 +57,19 @@ async def message(ask: Ask) -> Page:
         t("deliveries_failed"): found.reconsume_times,
     }
     warning = [Notice(found.unpack_error)] if found.unpack_error else []
-    body = Text(found.body.decode(errors="replace"))
+    download = Link(t("download"), url("/message/body", **place_of(found)._asdict()))
     return Page(
         t("message"),
         [
             Card(t("message"), [Facts(facts)]),
-            Card(t("body"), [*warning, body], note=size(len(found.body))),
+            Card(
+                t("body"),
+                [*warning, *_shown(ask, found.body)],
+                [download],
+                note=size(len(found.body)),
+            ),
             Card(t("properties"), [Facts(found.properties)]),
-            Card(t("consumers"), [consumed]),
+            Card(t("consumers"), consumed),
             Card(t("trace"), [_trace(ask, told)]),
         ],
         await message_forms(ask, found) if ask.operates else [],
@@ -64,23 +77,48 @@ async def message(ask: Ask) -> Page:
     )
 
 
-async def _consumption(ask: Ask, found: MessageExt) -> Table:
-    """Return how far each consumer group of the topic is, compared with the message."""
+async def body(ask: Ask) -> bytes:
+    """Return the body of the message at a place."""
+    return (await message_at(ask.session, place_in(ask))).body
+
+
+def _shown(ask: Ask, data: bytes) -> list[Text | Notice]:
+    """Return a body as its text, or in hexadecimal digits if it is none."""
+    text = data.decode(errors="replace")
+    is_text = text.encode() == data and not _CONTROLS.search(text)
+    most = _TEXT_CHARS if is_text else _HEX_BYTES
+    cut = [Notice(ask.t("body_cut"))] if len(text if is_text else data) > most else []
+    return [*cut, Text(text[:most] if is_text else hex_lines(data[:most]))]
+
+
+async def _consumption(ask: Ask, found: MessageExt) -> list[object]:
+    """Return what is known about the message in each consumer group of its topic."""
     t = ask.t
-    groups = await groups_of(ask.session, found.topic)
-    lags = await asyncio.gather(*(ask.admin.lag(group, found.topic) for group in groups))
-    rows = []
-    for group, queues in zip(groups, lags, strict=True):
-        passed = any(
-            queue.committed > found.queue_offset
-            for queue in queues
-            if (queue.queue.broker_name, queue.queue.queue_id)
-            == (found.broker_name, found.queue_id)
-        )
-        state = Badge(t("consumed"), "good") if passed else Badge(t("not_consumed"), "warn")
-        rows.append([Link(group, url("/consumer", group=group)), state])
-    columns = [Column(t("consumer_group")), Column(t("state"))]
-    return Table(columns, rows, Empty(t("no_readers"), t("no_readers_next")))
+    groups, more = ask.first_of(await groups_of(ask.session, found.topic), ROWS)
+    topics = await ask.session.topics()
+    states = await asyncio.gather(*(_state(ask, found, group, topics) for group in groups))
+    rows = [
+        [Link(group, url("/consumer", group=group)), Badge(t(f"message_{state}"), _TONES[state]),
+         t(f"message_{state}_hint")]
+        for group, state in zip(groups, states, strict=True)
+    ]  # fmt: skip
+    columns = [Column(t("consumer_group")), Column(t("state")), Column("")]
+    return [Table(columns, rows, Empty(t("no_readers"), t("no_readers_next"))), *more]
+
+
+async def _state(ask: Ask, found: MessageExt, group: str, topics: Container[str]) -> str:
+    """Offsets do not say whether a handler has succeeded, nor which later messages are finished."""
+    dead = DLQ_PREFIX + group
+    if dead in topics and await by_key(ask.session, dead, found.msg_id, 1, unique=True):
+        return "dead"
+    for at in await ask.admin.lag(group, found.topic):
+        if (at.queue.broker_name, at.queue.queue_id) == (found.broker_name, found.queue_id):
+            if found.queue_offset < at.committed:
+                return "passed"
+            finished = max(0, at.end - at.committed - at.lag)
+            if found.queue_offset >= at.committed + at.in_flight + finished:
+                return "waiting"
+    return "unknown"
 
 
 def _trace(ask: Ask, told: list[Report]) -> Table:

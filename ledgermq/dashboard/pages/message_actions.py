@@ -11,6 +11,8 @@ from ledgermq.dashboard.view import Field, Form, hidden
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.names import DLQ_PREFIX
 
+from .dead_letters import redeliver
+
 
 def place_in(ask: Ask) -> Place:
     """Return the place that a link or a form names."""
@@ -50,7 +52,7 @@ async def send_again(ask: Ask) -> Done:
 async def deliver_again(ask: Ask) -> Done:
     """Give a dead letter back to its consumer group."""
     message = await message_at(ask.session, place_in(ask))
-    [msg_id] = await ask.admin.redeliver(DeadLetter(message))
+    [msg_id] = await redeliver(ask, DeadLetter(message).group, [message])
     return Done(ask.t("message_sent", id=msg_id))
 
 

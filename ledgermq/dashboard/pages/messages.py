@@ -1,18 +1,35 @@
 """Search for messages by topic and time, by key, and by id."""
 
+from collections import Counter
 from collections.abc import Sequence
-from datetime import datetime
+from contextlib import suppress
+from dataclasses import replace
 
 from ledgermq.client.admin.messages import by_key, by_offset_id, place_of
-from ledgermq.client.admin.session_reads import newest, newest_first
+from ledgermq.client.admin.session_reads import Rank, newest, newest_first, rank_of
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.formats import moment, size
+from ledgermq.dashboard.formats import moment, parse_time, size
 from ledgermq.dashboard.routes import ROWS, Ask, page
-from ledgermq.dashboard.view import Card, Code, Column, Empty, Field, Link, Page, Search, Table, url
+from ledgermq.dashboard.view import (
+    Card,
+    Code,
+    Column,
+    Empty,
+    Field,
+    Link,
+    Page,
+    Pager,
+    Search,
+    Table,
+    url,
+)
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import PERM_READ
 
 _WAYS = ("time", "key", "id")
 _BODY_CHARS = 80
+# Brokers return no more for one key.
+_MOST_BY_KEY = 64
 # Topics that the search suggests.
 _SUGGESTED = 500
 
@@ -25,31 +42,55 @@ async def messages(ask: Ask) -> Page:
     near = names if topic in names else [n for n in names if topic.lower() in n.lower()]
     suggested = dict.fromkeys(near[:_SUGGESTED], "")
     fields = [Field("topic", t("topic"), topic, choices=suggested)]
-    if way == "time":
-        fields += times(ask)
-    else:
+    if way != "time":
         fields.append(Field("q", t(f"search_{way}"), ask.value("q")))
+    if way != "id":
+        fields += times(ask)
     search = Search(fields, {way: t(f"by_{way}") for way in _WAYS}, "by", way)
     if topic not in names:
         empty = Empty(t("choose_topic"), t("choose_topic_next"))
         return Page(t("messages"), [search, Card(t("messages"), [empty])])
-    found = await _find(ask, topic, way)
-    empty = Empty(t("no_messages"), t("no_messages_next"))
-    note = t("newest_first", count=ROWS) if way == "time" else ""
-    table = Card(topic, [_table(ask, found, empty)], note=note)
-    return Page(t("messages"), [search, table])
+    try:
+        found, pager = await _find(ask, topic, way)
+    except AdminError as e:  # the search stays, so that the user can correct it
+        return Page(t("messages"), [search, Card(topic, [Empty(e.problem, e.next_step)])])
+    empty = Empty(t("no_messages"), t("no_key_next" if way == "key" else "no_messages_next"))
+    return Page(t("messages"), [search, Card(topic, [_table(ask, found, empty), pager])])
 
 
-async def _find(ask: Ask, topic: str, way: str) -> list[MessageExt]:
-    text = ask.value("q")
+async def _find(ask: Ask, topic: str, way: str) -> tuple[Sequence[MessageExt], Pager]:
+    session, text = ask.session, ask.value("q")
+    if not any(data.perm & PERM_READ for data in (await session.route(topic)).queue_datas):
+        raise AdminError(ask.t("not_readable", name=topic), ask.t("not_readable_next"))
     if way == "time":
-        return await newest(ask.session, topic, ROWS, time_of(ask, "begin"), time_of(ask, "end"))
-    if not text:
-        return []
-    if way == "key":
-        return newest_first(await by_key(ask.session, topic, text, ROWS))
-    by_sender = await by_key(ask.session, topic, text, ROWS, unique=True)
-    return newest_first(by_sender) or await by_offset_id(ask.session, text)
+        return await page_by_time(ask, "/messages", topic)
+    found: list[MessageExt] = []
+    if text and way == "key":
+        begin_ms, end_ms = time_range(ask)
+        found = await by_key(session, topic, text, _MOST_BY_KEY, begin_ms=begin_ms, end_ms=end_ms)
+    elif text:
+        found = await by_key(session, topic, text, ROWS, unique=True)
+        found = found or await by_offset_id(session, text)
+    shown, pager = ask.page_of("/messages", newest_first(found))
+    if max(Counter(message.broker_name for message in found).values(), default=0) >= _MOST_BY_KEY:
+        pager = replace(pager, text=f"{pager.text}. {ask.t('search_cut')}")
+    return shown, pager
+
+
+async def page_by_time(ask: Ask, path: str, topic: str) -> tuple[list[MessageExt], Pager]:
+    """Return the newest messages before the query's `before`, and the links to the others."""
+    before = None
+    with suppress(ValueError):
+        store_ms, queue_id, offset, broker_name = ask.value("before").split(":", 3)
+        before = Rank(int(store_ms), broker_name, int(queue_id), int(offset))
+    found = await newest(ask.session, topic, ROWS + 1, *time_range(ask), before)
+    shown, older = found[:ROWS], ""
+    if len(found) > ROWS:
+        last = rank_of(shown[-1])
+        text = f"{last.store_ms}:{last.queue_id}:{last.offset}:{last.broker_name}"
+        older = url(path, **dict(ask.values) | {"before": text})
+    first = url(path, **dict(ask.values) | {"before": ""}) if before else ""
+    return shown, Pager(ask.t("newest_first", count=len(shown)), next=older, first=first)
 
 
 def times(ask: Ask) -> list[Field]:
@@ -60,6 +101,18 @@ def times(ask: Ask) -> list[Field]:
     ]
 
 
+def time_range(ask: Ask) -> tuple[int | None, int | None]:
+    """Return the first ms of the fields of `times`, and the one after their last second.
+
+    Raises:
+        AdminError: one is no time, or they are in the wrong order.
+    """
+    begin_ms, end_ms = time_of(ask, "begin"), time_of(ask, "end")
+    if begin_ms is not None and end_ms is not None and begin_ms > end_ms:
+        raise AdminError(ask.t("times_reversed"), ask.t("times_reversed_next"))
+    return begin_ms, None if end_ms is None else end_ms + 1000
+
+
 def time_of(ask: Ask, name: str) -> int | None:
     """Return a field's time in ms since 1970, None if it is empty.
 
@@ -67,10 +120,8 @@ def time_of(ask: Ask, name: str) -> int | None:
         AdminError: it is no time.
     """
     text = ask.value(name)
-    if not text:
-        return None
     try:
-        return int(datetime.fromisoformat(text).astimezone().timestamp() * 1000)
+        return max(0, parse_time(text)) if text else None
     except (ValueError, OverflowError) as e:
         raise AdminError(f"{text!r} is no time", "Write it like 2025-11-21T09:30:00") from e
 

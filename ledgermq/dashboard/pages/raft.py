@@ -32,7 +32,7 @@ from ledgermq.dashboard.watch import POLL_S, SHOWN_MS
 from ledgermq.remoting.bodies.route import SLOW, presence
 
 from .cluster import TONES, role_badge
-from .drill import drill_buttons, drill_toolbar
+from .drill import drill_buttons, drill_toolbar, repair_buttons
 from .notices import partition
 from .raft_picture import picture
 
@@ -43,6 +43,8 @@ _SHORTEST_MS = 60_000
 @page("/raft", every_s=POLL_S, describes_groups=True)
 async def raft(ask: Ask) -> Page:
     """Show each group."""
+    if ask.watch.refusing():
+        return Page(ask.t("raft"), [Card(ask.t("groups"), [Empty(ask.t("state_unknown"))])])
     groups = {
         name: brokers
         for name, brokers in ask.watch.groups().items()
@@ -66,7 +68,8 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
         absent = {node for node, is_up in present.items() if not is_up}
         together = _heard_by(story, leader.node) & running - absent
     quorum = len(voters) // 2 + 1
-    tone: Tone = "good" if together == voters else "warn"
+    is_whole = together == voters and not partition(ask, name)
+    tone: Tone = "good" if is_whole else "warn"
     if leader is None or len(together) < quorum:
         tone = "bad"
     figures = [
@@ -87,7 +90,10 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
     missing = t("missing", nodes=", ".join(sorted(voters - running))) if voters - running else ""
     cause = _toxiproxy(ask) or " ".join(filter(None, (partition(ask, name), missing)))
     # The notice is always there, so that the buttons below it do not move.
-    notice = Notice(cause, tone, outlook) if cause else Notice(outlook, tone)
+    repairs = repair_buttons(ask, name)
+    if len(together) < quorum and not repairs:
+        outlook += f" {t('repair_elsewhere')}"
+    notice = Notice(cause or outlook, tone, outlook if cause else "", repairs)
     return Card(
         name,
         [
@@ -110,12 +116,17 @@ def _heard_by(story: Story, node: str) -> set[str]:
 def _toxiproxy(ask: Ask) -> str:
     state = ask.watch.drill_state
     if state and state.is_adding_proxies:
-        return ask.t("adding_proxies")
+        return ask.t("adding_proxies" if state.toxiproxy else "building_proxies")
     return ask.t("toxiproxy_down") if state and state.toxiproxy == "down" else ""
 
 
 def _last_election(ask: Ask, story: Story) -> Figure:
     t = ask.t
+    if outage := story.outage:
+        time = "≥ " * (not outage.is_exact) + seconds(wall_ms() - outage.begin_ms)
+        return Figure(
+            t("no_leader_for"), time, t("since", time=time_of_day(outage.begin_ms)), "bad"
+        )
     if not (found := story.elections()):
         return Figure(t("last_election"), None, t("no_elections"))
     at_ms, _, _, without_ms = found[0]
@@ -187,7 +198,7 @@ def _timeline(ask: Ask, brokers: Sequence[Broker]) -> Timeline:
                 end_ms,
                 TONES.get(span.role, "plain"),
                 f"{ask.t(f'role_{span.role}')}, {ask.t('term')} {span.term}, "
-                f"{moment(span.begin_ms)[11:]}",
+                f"{moment(span.begin_ms)}",
             )
             for span, end_ms in zip(broker.roles, ends, strict=True)
             if end_ms > begin_ms

@@ -29,7 +29,7 @@ from .drill import drill_buttons
 _MARGIN = 76, 56
 _RADII = 196, 142
 _TONES: Mapping[str, Tone] = {
-    **dict.fromkeys(("elected", "elected_after", "healed"), "good"),
+    **dict.fromkeys(("elected", "elected_after", "leads_again", "healed"), "good"),
     **dict.fromkeys(("ended", "paused", DOWN, *links.PARTED), "bad"),
     **dict.fromkeys(("stepped_down", "no_leader", "dropped", "dropped_one", links.SLOW), "warn"),
 }

@@ -4,10 +4,12 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.brokers import message_counts
 from ledgermq.client.admin.groups import groups_of
-from ledgermq.client.admin.topics import system_topics, topic_configs, topic_offsets
+from ledgermq.client.admin.session import present_leaders
+from ledgermq.client.admin.topics import offset_at, system_topics, topic_configs, topic_offsets
 from ledgermq.dashboard.formats import moment, rate
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (
@@ -24,10 +26,13 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
+from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset
 from ledgermq.remoting.names import PERM_READ, PERM_WRITE
 
 from .consumer_actions import topic_forms as consumer_forms
 from .topic_actions import closing_queues, topic_forms
+
+_DAY_MS = 86_400_000
 
 
 def permission(ask: Ask, bits: int) -> Badge:
@@ -49,7 +54,6 @@ async def topic(ask: Ask) -> Page:
     )
     system = set().union(*systems.values())
     per_second = sum(count.stats_minute.tps for count in counts.values())
-    today = sum(count.stats_day.sum for count in counts.values())
     shown, pager = ask.page_of("/topic", groups)
     lags = dict(zip(shown, await asyncio.gather(*(ask.admin.lag(g, name) for g in shown)),
                     strict=True))  # fmt: skip
@@ -65,15 +69,15 @@ async def topic(ask: Ask) -> Page:
         Column(t("last_message")),
     ]  # fmt: skip
     figures = [
-        Figure(t("messages"), sum(o.max_offset - o.min_offset for o in offsets.values()),
+        Figure(t("messages"), ask.total(sum(o.max_offset - o.min_offset for o in offsets.values())),
                t("kept_hint")),
         Figure(t("rate_in"), rate(per_second), t("per_second")),
-        Figure(t("last_24_hours"), today, t("messages_stored")),
+        Figure(t("last_24_hours"), await _last_day(ask, offsets), t("messages_stored")),
         Figure(t("permission"), permission(ask, config.perm)),
         Figure(t("type"), config.attributes.get("message.type", "NORMAL")),
         _retention(ask, config),
     ]  # fmt: skip
-    forms = topic_forms(ask, name, config) if ask.operates and name not in system else []
+    forms = topic_forms(ask, name, settings) if ask.operates and name not in system else []
     return Page(
         name,
         [
@@ -86,6 +90,19 @@ async def topic(ask: Ask) -> Page:
         [Link(t("show_messages"), url("/messages", topic=name)), *forms],
         above=Link(t("topics"), "/topics"),
     )
+
+
+async def _last_day(ask: Ask, offsets: Mapping[MessageQueue, TopicOffset]) -> int | str:
+    """Count by the offsets, because a broker's own counts end with its leadership."""
+    since_ms, groups = wall_ms() - _DAY_MS, (await ask.session.cluster_info()).broker_addr_table
+    leaders = present_leaders(groups.values())
+
+    async def of(queue: MessageQueue) -> int:
+        place = leaders[queue.broker_name], queue.topic, queue.queue_id
+        return max(0, offsets[queue].max_offset - await offset_at(ask.session, *place, since_ms))
+
+    used = (q for q, o in offsets.items() if o.last_update_timestamp >= since_ms)
+    return ask.total(sum(await asyncio.gather(*(of(q) for q in used if q.broker_name in leaders))))
 
 
 def _retention(ask: Ask, config: TopicConfig) -> Figure:
@@ -103,7 +120,7 @@ def _consumers(ask: Ask, name: str, lags: Mapping[str, Sequence[QueueLag]]) -> T
     rows = [
         [
             Link(group, url("/consumer", group=group)),
-            sum(queue.lag for queue in queues),
+            ask.total(sum(queue.lag for queue in queues)),
             sum(queue.in_flight for queue in queues),
             consumer_forms(ask, group, name) if ask.operates else "",
         ]

@@ -73,6 +73,6 @@ async def _row(ask: Ask, name: str, configs: Sequence[TopicConfig]) -> list[obje
         sum(config.write_queue_nums for config in configs),
         permission(ask, configs[0].perm),
         configs[0].attributes.get("message.type", "NORMAL"),
-        None if offsets is None else sum(o.max_offset - o.min_offset for o in offsets),
+        None if offsets is None else ask.total(sum(o.max_offset - o.min_offset for o in offsets)),
         moment(max((o.last_update_timestamp for o in offsets or ()), default=0)),
     ]

@@ -2,7 +2,7 @@
 
 from ledgermq.client.admin.users import UserSettings
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.routes import Ask, Done, action, page
+from ledgermq.dashboard.routes import Ask, Done, action, page, preview
 from ledgermq.dashboard.view import (
     Badge,
     Card,
@@ -114,7 +114,7 @@ def _user_forms(ask: Ask, of: list[Field], settings: UserSettings) -> list[Form]
         "password", t("password"), kind="password", hint=t("password_hint"), required=False
     )
     return [
-        Form(t("change"), "/user/change", [*of, password, _type_field(ask, settings)]),
+        Form(t("change"), "/user/change", [*of, password, _type_field(ask, settings)], edits=True),
         Form(t("disable"), "/user/disable", of, t("disable_hint"), danger=True)
         if settings.enabled
         else Form(t("enable"), "/user/enable", of),
@@ -137,14 +137,23 @@ def _rule_form(ask: Ask, of: list[Field]) -> Form:
 async def create(ask: Ask) -> Done:
     """Create a user."""
     name, cluster, is_super = ask.value("name"), _cluster(ask), ask.value("type") == SUPER
-    await ask.admin.create_user(name, ask.value("password"), is_super=is_super, cluster=cluster)
+    await ask.admin.create_user(
+        name, ask.values.get("password", ""), is_super=is_super, cluster=cluster
+    )
     return Done(ask.t("user_created", name=name), url("/user", name=name, cluster=cluster))
+
+
+@preview("/user/change", "/user/disable", "/user/delete")
+async def preview_lockout(ask: Ask) -> list[str]:
+    """Warn before the dashboard changes its own user."""
+    return [ask.t("own_user", name=ask.own_user)] if ask.value("name") == ask.own_user else []
 
 
 @action("/user/change")
 async def change(ask: Ask) -> Done:
-    """Change a user's type, and its password if the form has one."""
-    password, is_super = ask.value("password") or None, ask.value("type") == SUPER
+    """Change the type and the password of a user, as far as the form has them."""
+    password = ask.values.get("password") or None
+    is_super = ask.value("type") == SUPER if ask.value("type") else None
     name = ask.value("name")
     await ask.admin.update_user(name, password=password, is_super=is_super, cluster=_cluster(ask))
     return _changed(ask)

@@ -6,6 +6,7 @@ let source = null;
 let waiting = null; // content that came while a dialog was open
 
 export function keepCurrent() {
+  document.cookie = `zone=${Intl.DateTimeFormat().resolvedOptions().timeZone}; path=/; max-age=31536000; samesite=lax`;
   connect();
   // A browser opens few connections to one server, so pages in the background have none.
   document.addEventListener("visibilitychange", () => (document.hidden ? disconnect() : connect()));
@@ -20,6 +21,15 @@ export function keepCurrent() {
     served.reset();
     if (queryOf(form) !== queryOf(served)) chosen({ target: form });
   }
+}
+
+// Asks for the content at once, and waits until it has come, but not for long.
+export function refresh() {
+  connect();
+  return new Promise((resolve) => {
+    source.addEventListener("message", resolve, { once: true });
+    setTimeout(resolve, 2000);
+  });
 }
 
 function connect() {

@@ -97,7 +97,7 @@ class ClusterDrill(Drill):
         )
         with self._proxying:
             try:
-                proxied = with_proxies(cluster, self._note_proxying)
+                proxied = with_proxies(cluster, self._note_proxying, node.group)
                 if self._is_adding_proxies:  # The events must tell the restarts before the fault.
                     time.sleep(2 * POLL_S)
             finally:
@@ -149,7 +149,6 @@ def _break_process(cluster: Cluster, what: str, node: Node) -> None:
     elif what == "resume":
         signals.resume(cluster, [node])
     elif what == "start":
-        with cluster.locked():
-            cluster.spawn([node])
+        cluster.restart(node)
     else:
         raise WrongArgumentError(f"There is no drill '{what}'.")

@@ -9,11 +9,18 @@ import click
 
 from ledgermq.admin import mqadmin
 from ledgermq.base.net.addresses import without_brackets
+from ledgermq.base.net.listening import port_trouble
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node, brokers_of, links_of, proxy
 from ledgermq.local.cluster.logged_members import check_no_addresses, logged_ports
 from ledgermq.local.cluster.obstacles import listed
-from ledgermq.local.cluster.settings import DEPLOYMENTS, Settings, ignored_host, on_free_ports
+from ledgermq.local.cluster.settings import (
+    DEPLOYMENTS,
+    LOCAL_HOST,
+    Settings,
+    ignored_host,
+    on_free_ports,
+)
 from ledgermq.local.cluster.state import look
 from ledgermq.local.cluster.typed import next_command, program, usage
 from ledgermq.local.errors import PortTakenError, TrialError, WrongArgumentError
@@ -57,7 +64,9 @@ def start(deployment: str, *, shows: bool, is_proxied: bool) -> None:
     if problem := Cluster(stored_settings()).disk_problem():
         click.echo(f"\nWARNING: {problem}", err=True)
     if shows:
-        dashboard.run(stored_settings(), page="/raft" if settings.has_group else "")
+        # `start` has no option for the port.
+        port = 0 if port_trouble(LOCAL_HOST, dashboard.DEFAULT_PORT) else dashboard.DEFAULT_PORT
+        dashboard.run(stored_settings(), port=port, page="/raft" if settings.has_group else "")
 
 
 def _start(settings: Settings, *, is_proxied: bool) -> None:

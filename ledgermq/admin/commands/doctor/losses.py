@@ -8,8 +8,7 @@ from .finding import Finding
 
 _NOTES = {
     StoreKind.KNOWN_LOST_LOG: "The broker {address} has an older log, as an operator knows: {}.",
-    StoreKind.NEW_GROUP: "The broker group of {address} was founded {}. If it is older, its nodes"
-    " have lost their stores.",
+    StoreKind.NEW_GROUP: "The broker group of {address} was founded {}.",
     StoreKind.POWER_LOSS: "The broker {address} started {}, after its machine went down. With"
     " ASYNC_FLUSH, the last messages are lost unless another node had them.",
     StoreKind.ASYNC_FLUSH: "The broker {address} has flushDiskType=ASYNC_FLUSH ({}), so a loss of"
