@@ -1,4 +1,4 @@
-"""What all actions share: the preview in their dialogs, and the check that a change can be whole."""
+"""What all actions share: the preview in their dialogs, and the check that a change is whole."""
 
 from collections.abc import Iterable
 

@@ -26,7 +26,7 @@ def size(count: float) -> str:
 
 
 def use_zone(name: str) -> None:
-    """Show and read times in the browser's zone, for the rest of this task; else in this machine's."""
+    """Use the browser's zone for the rest of this task; without it, this machine's applies."""
     with suppress(ZoneInfoNotFoundError, ValueError, OSError):
         _zone.set(ZoneInfo(name))
 

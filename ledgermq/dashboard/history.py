@@ -164,7 +164,7 @@ def voters_of(group: Collection[Broker]) -> set[str]:
 
 
 def name_silent_nodes(group: Collection[Broker]) -> None:
-    """Give the registered brokers that have never responded the node ids that their peers report."""
+    """Give the brokers that have never responded the node ids that their peers report."""
     unseen = {peer for broker in group for peer in broker.info.peers} - {b.node for b in group}
     # A follower's broker id is the number in its node id plus one; the leader has 0.
     for broker in sorted((b for b in group if not b.in_group), key=lambda b: -b.broker_id):

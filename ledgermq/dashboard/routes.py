@@ -148,7 +148,7 @@ def action(*paths: str) -> Callable[[DoAction], DoAction]:
 
 
 def preview(*paths: str) -> Callable[[ShowPreview], ShowPreview]:
-    """Show the function's sentences in the dialogs of these actions, while the user fills them in."""
+    """Show the function's sentences in the dialogs of these actions, while they are open."""
 
     def add(show: ShowPreview) -> ShowPreview:
         PREVIEWS.update(dict.fromkeys(paths, show))

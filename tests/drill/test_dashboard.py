@@ -12,7 +12,7 @@ from playwright.sync_api import Page, expect
 from ledgermq import Message, Reject, Rule, sync
 from ledgermq.local import Cluster, on_free_ports
 from tests.support import wait_until
-from tests.support.browser import browser_page, running_dashboard
+from tests.support.browser import browser_page, press, running_dashboard
 
 pytestmark = [pytest.mark.slow, pytest.mark.browser]
 
@@ -133,16 +133,6 @@ def test_keyboard(page: Page) -> None:
     expect(page.get_by_text("Nothing contains")).to_be_visible()
 
 
-def press(page: Page, button: str, **fields: str) -> None:
-    """Open the dialog of an action, fill it in and send it."""
-    page.get_by_role("button", name=button, exact=True).first.click()
-    dialog = page.locator("dialog[open]")
-    for label, value in fields.items():
-        dialog.get_by_label(re.compile(f"^{label}")).fill(value)  # a hint may name another field
-    dialog.get_by_role("button", name=button, exact=True).click()
-    expect(dialog).to_have_count(0)
-
-
 def test_topics_by_clicks(page: Page, problems: list[str]) -> None:
     toast = page.locator("#toasts p").last
     page.get_by_role("link", name="Topics").click()
@@ -150,7 +140,7 @@ def test_topics_by_clicks(page: Page, problems: list[str]) -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text("Payments")
     press(page, "Change", Queues="1")
     expect(page.get_by_role("heading", name="Queues are closing")).to_be_visible()
-    page.get_by_role("button", name="Remove closed queues").click()
+    press(page, "Remove closed queues")
     expect(page.get_by_role("heading", name="Queues are closing")).to_have_count(0)
     press(page, "Retention", Hours="12")
     expect(page.get_by_text("12 h", exact=True)).to_be_visible()

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from ledgermq import sync
-from tests.support.browser import running_dashboard
+from tests.support.browser import check_layout, running_dashboard
 
 from .raft_page import NODES, RaftPage, raft_page
 
@@ -28,7 +28,7 @@ def raft(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RaftPage]:
             raft.settle()
             raft.wait_for_sends()
             raft.button("Stop load").click()
-            expect(raft.page.get_by_text("The load has ended.")).to_be_visible()
+            expect(raft.page.get_by_text("Nothing is lost.")).to_be_visible()
         finally:
             raft.page.screenshot(path=tmp_path / "end.png", full_page=True)
         assert raft.count("Received") == raft.count("Acknowledged") > 0
@@ -132,3 +132,41 @@ def test_the_time_without_a_leader_is_that_of_a_sender(raft: RaftPage, fault: st
     print(f"{fault}: the sender waited {real_s:.2f} s; {shown}")
     assert float(number) / (1000 if unit == "ms" else 1) == pytest.approx(real_s, abs=0.3)
     (raft.button("Start", raft.node(leader)) if fault == "Kill" else raft.button("Heal")).click()
+
+
+@pytest.mark.parametrize(("fault", "repair"), [("Kill", "Start n"), ("Pause", "Heal the group")])
+def test_a_lost_majority_shows_its_time_and_its_repair(
+    raft: RaftPage, fault: str, repair: str, tmp_path: Path
+) -> None:
+    leader, page = raft.settle(), raft.page
+    place = raft.node("n0").bounding_box()
+    for node in (next(node for node in NODES if node != leader), leader):
+        raft.button(fault, raft.node(node)).click()
+    expect(raft.figure("Without a leader")).to_have_text(re.compile(r"(\d\d|[3-9])(\.\d)? s"))
+    expect(page.get_by_text("Sends fail; the load keeps trying.")).to_be_visible()
+    assert raft.node("n0").bounding_box() == place
+    check_layout(page, tmp_path / "no-majority")
+    repairs = raft.notice.get_by_role("button", name=repair)
+    for left in reversed(range(repairs.count())):
+        repairs.first.click()
+        expect(repairs).to_have_count(left)
+    raft.settle()
+    expect(raft.events(r"\d s without a leader").first).to_be_visible()
+
+
+def test_the_verdict_counts_a_real_loss(tmp_path: Path) -> None:
+    with raft_page(tmp_path, is_proxied=False) as raft:
+        raft.button("Start load").click()
+        raft.wait_for_sends()
+        with sync.Admin(raft.cluster.settings.name_server) as admin:
+            [topic] = [name for name in admin.topics() if "load" in name.lower()]
+            admin.create_topic(topic, readable=False)
+            raft.wait_for_sends()
+            raft.wait_for_sends()
+            admin.delete_topic(topic)
+            admin.create_topic(topic)
+        raft.wait_for_sends()
+        raft.button("Stop load").click()
+        verdict = raft.page.get_by_text(re.compile(r"[1-9][\d,]* acknowledged messages are lost"))
+        expect(verdict).to_be_visible(timeout=120_000)
+        assert raft.count("Lost") == raft.count("Acknowledged") - raft.count("Received") > 0

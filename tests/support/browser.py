@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from playwright.sync_api import Page, expect, sync_playwright
+from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 from ledgermq.local import Cluster
 from tests.support.output import read_line
@@ -28,14 +28,16 @@ _ARGUMENTS = [
 
 
 @contextmanager
-def browser_page(problems: list[str]) -> Iterator[Page]:
+def browser_page(problems: list[str], zone: str = "UTC") -> Iterator[Page]:
     """Open a browser; `problems` gets the errors in its console."""
     expect.set_options(timeout=PATIENCE_MS)
     path = os.environ.get("CHROMIUM") or shutil.which("chromium")
     assert path, "chromium is missing: apt-get install chromium, or set CHROMIUM"
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=path, args=_ARGUMENTS)
-        page = browser.new_page(viewport={"width": 1280, "height": 800}, locale="en-US")
+        page = browser.new_page(
+            viewport={"width": 1280, "height": 800}, locale="en-US", timezone_id=zone
+        )
         page.set_default_timeout(PATIENCE_MS)
         page.on(
             "console",
@@ -44,6 +46,34 @@ def browser_page(problems: list[str]) -> Iterator[Page]:
         page.on("pageerror", lambda error: problems.append(str(error)))
         yield page
         browser.close()
+
+
+def open_dialog(page: Page, button: str, **fields: str) -> Locator:
+    """Open the dialog of an action, and fill it in."""
+    page.get_by_role("button", name=button, exact=True).first.click()
+    dialog = page.locator("dialog[open]")
+    for label, value in fields.items():
+        dialog.get_by_label(re.compile(f"^{label}")).fill(value)  # a hint may name another field
+    return dialog
+
+
+def press(page: Page, button: str, **fields: str) -> None:
+    """Open the dialog of an action, fill it in and send it."""
+    dialog = open_dialog(page, button, **fields)
+    dialog.get_by_role("button", name=button, exact=True).click()
+    expect(dialog).to_have_count(0)
+
+
+def check_layout(page: Page, picture: Path) -> None:
+    """Assert that a page fits a desktop and a phone in both languages, and store its pictures."""
+    for language, other in (("en", "中文"), ("zh", "English")):
+        for width in (390, 1280):
+            page.set_viewport_size({"width": width, "height": 800})
+            expect(page.locator("html")).to_have_attribute("lang", re.compile(f"^{language}"))
+            page.screenshot(path=f"{picture}-{language}-{width}.png", full_page=True)
+            assert page.evaluate("document.documentElement.scrollWidth") <= width, picture
+        with page.expect_navigation():
+            page.get_by_role("button", name=other).click()
 
 
 @contextmanager

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin import previews
-from ledgermq.client.admin.connections import connected_consumers
+from ledgermq.client.admin.connections import connected_consumers, is_orderly
 from ledgermq.client.admin.groups import group_config, group_settings, progress, put_group
 from ledgermq.client.admin.session import in_turn
 from ledgermq.client.errors import AdminError
@@ -73,11 +73,14 @@ async def reset(ask: Ask) -> Done:
 
 @preview("/consumer/change")
 async def preview_change(ask: Ask) -> list[str]:
-    """Name the members that count their retries themselves: all that pull."""
-    members = await connected_consumers(ask.session, ask.value("group"))
-    if not (ask.value("retries") and members) or members.consume_type == "CONSUME_POP":
+    """Name the members that count their retries themselves: all that pull or are ordered."""
+    group = ask.value("group")
+    if not ask.value("retries") or not (members := await connected_consumers(ask.session, group)):
         return []
     ids = [client.client_id for client in members.connection_set]
+    pops = members.consume_type == "CONSUME_POP"
+    if not ids or (pops and not await is_orderly(ask.session, group, ids[0])):
+        return []
     names = ", ".join(ids[:_NAMED_MEMBERS]) + " …" * (len(ids) > _NAMED_MEMBERS)
     return [ask.t("retries_ignored", names=names)]
 

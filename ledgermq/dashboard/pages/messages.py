@@ -72,9 +72,19 @@ async def _find(ask: Ask, topic: str, way: str) -> tuple[Sequence[MessageExt], P
         found = await by_key(session, topic, text, ROWS, unique=True)
         found = found or await by_offset_id(session, text)
     shown, pager = ask.page_of("/messages", newest_first(found))
-    if max(Counter(message.broker_name for message in found).values(), default=0) >= _MOST_BY_KEY:
+    if way == "key" and found and await _is_cut(ask, topic, found):
         pager = replace(pager, text=f"{pager.text}. {ask.t('search_cut')}")
     return shown, pager
+
+
+async def _is_cut(ask: Ask, topic: str, found: Sequence[MessageExt]) -> bool:
+    """Whether a key has older messages; a broker limits its response by count and by size."""
+    if max(Counter(message.broker_name for message in found).values()) >= _MOST_BY_KEY:
+        return True
+    oldest = {m.broker_name: m.store_timestamp_ms for m in newest_first(found)}
+    key, begin_ms, end_ms = ask.value("q"), time_range(ask)[0], max(oldest.values())
+    older = await by_key(ask.session, topic, key, _MOST_BY_KEY, begin_ms=begin_ms, end_ms=end_ms)
+    return bool(set(map(rank_of, older)) - set(map(rank_of, found)))
 
 
 async def page_by_time(ask: Ask, path: str, topic: str) -> tuple[list[MessageExt], Pager]:

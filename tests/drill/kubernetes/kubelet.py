@@ -207,7 +207,9 @@ class Kubelet:
                 found[f"{name}_PORT"] = f"tcp://{spec['clusterIP']}:{spec['ports'][0]['port']}"
         for variable in pod["spec"]["containers"][0].get("env", []):
             match variable:
-                case {"valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}:
+                case {"valueFrom": {"secretKeyRef": {"name": secret, "key": key} as reference}}:
+                    if reference.get("optional") and key not in self._secret(secret):
+                        continue
                     value = self._secret(secret)[key]
                 case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
                     part, field = path.split(".")

@@ -319,10 +319,10 @@ async def test_a_change_that_would_reorder_keys_needs_consent(
         page = await text_of(browser, f"{dashboard.url}/topic?name=Steps")
         assert 'name="reordering"' in page
         form = {"name": "Steps", "queues": "4", "token": re.findall(TOKEN, page)[0]}
-        for path in ("topic/change", "topics/create"):
-            fields = form | {"reordering": "stop", "cluster": "RaftCluster"}
-            async with browser.post(f"{dashboard.url}/{path}", data=fields) as answer:
-                assert "mqadmin spreadTopic -t Steps" in (await answer.json())["next_step"]
+        async with browser.post(f"{dashboard.url}/topic/change", data=form) as answer:
+            assert "mqadmin spreadTopic -t Steps" in (await answer.json())["next_step"]
+        async with browser.post(f"{dashboard.url}/topics/create", data=form) as answer:
+            assert (await answer.json())["problem"] == "The topic Steps exists"
         assert (await admin.settings("Steps"))["RaftNode00"].queues == 2
         await browser.post(f"{dashboard.url}/topic/change", data=form | {"reordering": "allow"})
         assert (await admin.settings("Steps"))["RaftNode00"].queues == 4
@@ -339,10 +339,8 @@ async def test_an_omitted_field_keeps_its_setting(
         before = await admin.settings("Kept")
         page = await text_of(browser, f"{dashboard.url}/topics")
         [token, *_] = re.findall(TOKEN, page)
-        presets = re.findall(r'name="(queues|type)"(?:>\s*<option)? value="(\w*)"', page)
-        assert presets == [("queues", ""), ("type", "")]
         for path, form in (
-            ("topics/create", {"name": "Kept", **dict(presets)}),
+            ("topic/change", {"name": "Kept"}),
             ("consumer/change", {"group": "kept", "enabled": "false"}),
             ("consumer/change", {"group": "kept", "retries": "3"}),
         ):
