@@ -12,13 +12,13 @@ _clients = count()
 
 
 @lru_cache
-def _maker(ip: str, pid: int) -> UniqueIdMaker:
-    return UniqueIdMaker(ip_address(ip).packed, pid, wall_ms)
+def _maker(ip: bytes, pid: int) -> UniqueIdMaker:
+    return UniqueIdMaker(ip, pid, wall_ms)
 
 
-def id_maker(ip: str) -> UniqueIdMaker:
+def id_maker(ip: str | bytes) -> UniqueIdMaker:
     """Return the process-wide generator of message ids; separate ones could repeat ids."""
-    return _maker(ip, os.getpid())
+    return _maker(ip_address(ip).packed, os.getpid())
 
 
 def client_id(ip: str) -> str:

@@ -29,6 +29,7 @@ from ledgermq.remoting.message.compression import unpack_body
 from ledgermq.remoting.message.properties import split_keys
 from ledgermq.remoting.registry import ProcessorRegistry
 
+from .compressor import Compressor
 from .delivery import Sender, deliver
 from .send_request import send_request
 
@@ -112,6 +113,7 @@ async def send_reply(
     topic = f"{cluster}_REPLY_TOPIC"
     msg_id = id_maker(sender.instance.local_ip).next_id()
     out = prepare(Message(topic, body_bytes(body)), msg_id)
+    await Compressor().compress(out, compress=True)
     out.properties += encode_properties({**repeated, PropertyName.MSG_TYPE: "reply"})
     # The client that asked is connected to the leader that has stored its request.
     queue = MessageQueue(topic, request.broker_name, 0)

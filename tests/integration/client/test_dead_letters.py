@@ -22,7 +22,9 @@ from ledgermq import (
     WrongType,
     sync,
 )
+from ledgermq.base.errors import PeerError
 from ledgermq.client.admin import replay
+from ledgermq.client.admin.dead_letters import copy_of
 from ledgermq.testing import drain
 from tests.integration.admin.conftest import mqadmin
 from tests.support import until
@@ -166,18 +168,18 @@ async def test_wrong_arguments_are_rejected():
 
 
 async def test_a_replay_continues_where_the_last_one_has_stopped(where, admin, monkeypatch):
-    async def refuse_the_third(session, letter):
-        if letter.message.body == b"2":
-            monkeypatch.undo()
-            raise AdminError("no leader", "Try again")
-        return await redeliver(session, letter)
+    def refuse_the_third(message, topic):
+        if message.body == b"2":
+            raise AdminError("it is damaged", "Try again")
+        return copy_of(message, topic)
 
     assert await admin.replay_dead_letters("cg") == 0
-    bodies, redeliver, copies = [b"%d" % n for n in range(40)], replay.redeliver, []
+    bodies, copies = [b"%d" % n for n in range(40)], []
     await dead_lettered(where, admin, bodies, Reject())
-    monkeypatch.setattr(replay, "redeliver", refuse_the_third)
+    monkeypatch.setattr("ledgermq.client.admin.dead_letters.copy_of", refuse_the_third)
     with pytest.raises(AdminError, match="replayed 2 dead letters, then stopped"):
         await admin.replay_dead_letters("cg")
+    monkeypatch.undo()
     shown = await mqadmin("replayDeadLetters", "-n", where, "-g", "cg")
     assert shown.out.split()[-2:] == ["cg", "38"]
     assert (
@@ -203,6 +205,27 @@ async def test_a_replay_ends_although_its_letters_fail_again(where, admin, kind)
             await until(lambda total=total: worker.stats.dead_lettered == total)
             assert await admin.replay_dead_letters("cg") == 150
     await running
+
+
+async def test_a_refusal_within_a_window_keeps_the_order(where, admin, monkeypatch):
+    async def refuse_from_the_third(session, target, copy):
+        if int(copy.body) >= 2:
+            raise PeerError(2, "busy")
+        return await put(session, target, copy)
+
+    bodies, put, copies = [b"%d" % n for n in range(8)], replay.put, []
+    await dead_lettered(where, admin, bodies, Reject())
+    monkeypatch.setattr(replay, "put", refuse_from_the_third)
+    assert await admin.replay_dead_letters("cg") == 8
+    await drain(Consumer("cg", "T", where, concurrency=1), copies.append)
+    assert [copy.body for copy in copies] == bodies
+
+
+async def test_simultaneous_copies_have_their_own_ids(where, admin):
+    await dead_lettered(where, admin, [b"x"], Reject())
+    [letter] = await admin.dead_letters("cg")
+    ids = await asyncio.gather(*(admin.redeliver(letter) for _ in range(100)))
+    assert len({msg_id for [msg_id] in ids}) == 100
 
 
 @pytest.mark.thorough

@@ -15,6 +15,7 @@ from ledgermq.client.outgoing import (
     check_compression,
     check_group,
     check_topic,
+    compress_outgoing,
     make_message,
     prepare,
     with_delay,
@@ -22,6 +23,11 @@ from ledgermq.client.outgoing import (
 from ledgermq.remoting.message import Message, decode_properties
 
 NEW_YEAR = datetime(2027, 1, 1, tzinfo=UTC)
+
+
+def compressed(body, compress=True):
+    compress_outgoing(out := prepare(Message("T", body), "i"), compress)
+    return out
 
 
 def made(topic="T", body=b"x", **kwargs):
@@ -117,11 +123,11 @@ class TestPrepare:
 
     def test_does_not_compress_small_bodies(self):
         body = b"x" * (COMPRESS_FROM_BYTES - 1)
-        assert prepare(Message("T", body), "i").body == body
+        assert compressed(body).body == body
 
     def test_compresses_large_bodies_and_sets_the_flag(self):
         body = b"x" * COMPRESS_FROM_BYTES
-        out = prepare(Message("T", body), "i")
+        out = compressed(body)
         assert zlib.decompress(out.body) == body
         assert out.sys_flag == 0x301
 
@@ -135,7 +141,7 @@ class TestPrepare:
 
     def test_compression_can_be_disabled(self):
         body = b"x" * COMPRESS_FROM_BYTES
-        out = prepare(Message("T", body), "i", compress=False)
+        out = compressed(body, False)
         assert (out.body, out.sys_flag) == (body, 0)
 
     @pytest.mark.parametrize(
@@ -191,7 +197,7 @@ class TestPrepare:
 
 
 def series(topic="T", **kwargs):
-    arguments = {"tag": None, "keys": None, "properties": None, "compress": True} | kwargs
+    arguments = {"tag": None, "keys": None, "properties": None} | kwargs
     return MessageSeries(topic, **arguments)
 
 

@@ -1,0 +1,32 @@
+"""Large bodies are compressed beside the event loop, and no send overtakes them."""
+
+import asyncio
+import threading
+import zlib
+
+from ledgermq import Message
+from ledgermq.client.outgoing import compress_outgoing, prepare
+from ledgermq.client.producer import compressor
+from ledgermq.client.producer.compressor import STEP_BYTES, Compressor
+
+
+async def test_sends_keep_their_order_while_a_thread_compresses(monkeypatch):
+    def noting(out, compress):
+        threads[len(out.body)] = threading.current_thread()
+        compress_outgoing(out, compress)
+
+    async def send(size):
+        await line.compress(out := prepare(Message("T", b"x" * size), "i"), compress=True)
+        sent.append(len(zlib.decompress(out.body) if out.sys_flag else out.body))
+
+    line, threads, sent = Compressor(), {}, []
+    monkeypatch.setattr(compressor, "compress_outgoing", noting)
+    sizes = [1, 8 * STEP_BYTES, 2, STEP_BYTES - 1, 3 * STEP_BYTES, STEP_BYTES, 3]
+    tasks = [asyncio.create_task(send(size)) for size in sizes]
+    await asyncio.sleep(0)
+    tasks[4].cancel()
+    await asyncio.wait(tasks)
+    assert sent == sizes[:4] + sizes[5:]
+    assert line.in_line == 0
+    off_loop = {size for size, thread in threads.items() if thread != threading.current_thread()}
+    assert off_loop == {8 * STEP_BYTES, STEP_BYTES}
