@@ -159,7 +159,7 @@ def test_the_verdict_counts_a_real_loss(tmp_path: Path) -> None:
         raft.button("Start load").click()
         raft.wait_for_sends()
         with sync.Admin(raft.cluster.settings.name_server) as admin:
-            [topic] = [name for name in admin.topics() if "load" in name.lower()]
+            topic = "ledgermq-load"
             admin.create_topic(topic, readable=False)
             raft.wait_for_sends()
             raft.wait_for_sends()
