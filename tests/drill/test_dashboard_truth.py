@@ -99,7 +99,9 @@ def test_a_loss_is_counted_before_it_happens(page, cluster, admin, tmp_path):
     admin.create_topic("Unread", queues=4)
     send(cluster, "Unread", map(str, range(20)))
     visit(page, "/topic?name=Unread")
-    press(page, "Change", Queues="1")
+    dialog = open_dialog(page, "Change", Queues="1")
+    dialog.get_by_label("If keys would lose their order").select_option("allow")
+    dialog.get_by_role("button", name="Change", exact=True).click()
     expect(open_dialog(page, "Remove closed queues")).to_contain_text("15 messages of Unread")
     visit(page, "/topics")
     expect(refusal(open_dialog(page, "New topic", Topic="Invoices", Queues="1"))).to_contain_text(
