@@ -4,6 +4,7 @@ import pytest
 
 from ledgermq import Consumer, PullConsumer, SimpleConsumer
 from ledgermq.broker.consumers.latest import LatestMoments
+from tests.integration.admin.conftest import CLUSTER, mqadmin
 from tests.support import until
 from tests.support.deploys import KINDS, heartbeat
 from tests.support.requests import group_request
@@ -60,6 +61,16 @@ async def test_a_later_group_and_a_written_latest_skip_them(deploy, kind, other)
     sent = await deploy.send("b")
     await until(lambda: set(deploy.got) >= set(sent))
     assert sorted(deploy.got) == sent
+
+
+async def test_the_offsets_of_a_deleted_group_make_no_worker_a_later_one(deploy):
+    await deploy.ask(group_request("other", ""))
+    await deploy.admin.reset("other", "T", "latest")
+    sent = await deploy.send("a")
+    words = f"deleteSubGroup -n {deploy.where} -c {CLUSTER} -g other"
+    assert (await mqadmin(*words.split())).code == 0
+    await deploy.join("pops", "a", start=None)
+    await until(lambda: sorted(deploy.got) == sent)
 
 
 async def test_the_lag_of_a_new_group_follows_the_start_of_its_last_member(deploy):

@@ -32,13 +32,24 @@ async def test_a_backlog_stays_readable_until_it_is_read(site, caplog):
     await wide(site)
     await site.brokers.send("Wide", queue_id=2)
     await site.admin.create_topic("Wide", queues=1)
-    assert "Wide keeps 3 read queues instead of 1, because consumer groups have" in caplog.text
+    assert "Wide keeps 3 read queues instead of 1, because they have unread" in caplog.text
     assert "hides" not in caplog.text
     assert await counts(site) == (3, 1)
     async with Consumer("stock", "Wide", site.where) as consumer:
         await (await anext(aiter(consumer))).ack()
     said = await mqadmin(*f"updateTopic -n {site.where} -c {CLUSTER} -t Wide -r 1".split())
     assert ("keeps" in said.err, await counts(site)) == (False, (1, 1))
+
+
+async def test_the_messages_for_a_first_worker_stay_readable(site):
+    await site.admin.create_topic("Wide", queues=4)
+    await site.brokers.send("Wide", queue_id=2)
+    await site.admin.create_topic("Wide", queues=1)
+    assert await counts(site) == (3, 1)
+    async with Consumer("stock", "Wide", site.where) as consumer:
+        await (await anext(aiter(consumer))).ack()
+    await site.admin.create_topic("Wide", queues=1)
+    assert await counts(site) == (1, 1)
 
 
 @thorough
