@@ -42,6 +42,20 @@ async def test_only_the_node_with_the_longest_log_may_bootstrap(tmp_path: Path) 
         assert await group.send("T") == 1
 
 
+async def test_a_longer_log_counts_although_the_configuration_omits_it(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        await group.same_metadata()
+        behind, best = (app.config.dleger_self_id for app in await group.followers())
+        leader = (await group.leader()).config.dleger_self_id
+        await group.crash(behind)
+        await group.send("T")
+        await group.crash(leader)
+        alone = broker_config(tmp_path / behind, {behind: (HOST, reserve_port())}, behind)
+        with pytest.raises(CallerError, match=f"{best} at {HOST}:.* has a longer log"):
+            await BrokerApp(alone, bootstrap=True).start()
+
+
 @pytest.mark.thorough
 async def test_doctor_names_the_node_that_needs_it(tmp_path: Path) -> None:
     async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
