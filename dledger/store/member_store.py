@@ -155,7 +155,8 @@ class MemberStore:
                 f" {', '.join(sorted(last.members))}, and {names.peers} lacks {', '.join(missing)}."
                 f" This node could then lead beside the group's leader. Correct {names.peers}, and"
                 " remove only one node at a time. To continue without those nodes for good, start"
-                f" once with {names.recover}"
+                f" once with {names.recover}. If the group works without them already, give this"
+                f" node another {names.folder}"
             )
 
     def _open_files(

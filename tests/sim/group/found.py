@@ -126,4 +126,5 @@ BEFORE_HOLDS = [
 FOUND = [
     *BEFORE_HOLDS,
     Found(0x14983B767719, "offsets took the last room of all disks, so no node could lead"),
+    Found(0xD1, "simulation: the second survivor of five nodes needs --bootstrap too"),
 ]

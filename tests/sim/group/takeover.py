@@ -46,7 +46,9 @@ class Takeover:
         members, survivor = self._group.all, self._old[-1]
         peers = {member.id: member.config.raft_address for member in members}
         for member in members:
-            flags = {"bootstrap": True, "force": True} if member is survivor else {}
+            # Without the flag, no old store starts with a list that lacks several of its members.
+            needs_flag = way == "new id" and member in self._old
+            flags = {"bootstrap": member is survivor or needs_flag, "force": member is survivor}
             self._nodes.start(member, replace(member.config, dleger_peers=peers), **flags)
         # At once: the first acknowledged message must not precede the record of the stores.
         self._nodes.await_leader(members)
