@@ -70,8 +70,10 @@ async def pop_after_another_has_closed(names: str, shop: Producer) -> None:
             await asyncio.sleep(1)  # now the broker holds its request
         await asyncio.gather(receiving, return_exceptions=True)
         await shop.send("Orders", "late")
-        bodies = {message.body for message in await second.receive(timeout=WAIT_S)}
-        assert b"late" in bodies
+        bodies: set[bytes] = set()
+        async with asyncio.timeout(WAIT_S):
+            while b"late" not in bodies:  # a check may have committed the open transaction before
+                bodies = {message.body for message in await second.receive(timeout=WAIT_S)}
 
 
 async def run_handlers(names: str, shop: Producer) -> None:
