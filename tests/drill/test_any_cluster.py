@@ -7,6 +7,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -182,6 +183,20 @@ def test_a_programs_user_has_only_its_rights(profile):
     run(*MQADMIN, "sendMessage", "-t", "Bills", "-p", "1", **own)
     assert "exists already" in run(*create, "Orders", "-o", "second", code=1).stderr
     assert not Path("second").exists()
+
+
+def test_the_dashboard_uses_the_profile(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    direct = urllib.request.ProxyHandler({})
+    browser = urllib.request.build_opener(direct, urllib.request.HTTPCookieProcessor())
+    with started("dashboard", "--port", "0") as dashboard:
+        [url] = re.findall(r"http://\S+", read_line(dashboard))
+
+        def page() -> str:
+            with browser.open(url, timeout=30) as response:
+                return response.read().decode()
+
+        wait_until(lambda: re.search(r"3\s*/\s*3", re.sub("<[^>]*>", "", page())), 30, "all nodes")
 
 
 def test_celery_uses_the_profile():

@@ -12,7 +12,6 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.base.net.addresses import join_address, split_address
 from ledgermq.client import profile
-from ledgermq.client.admin.admin import Admin
 from ledgermq.client.connection.encryption import encryption, tls_settings_in_use
 from ledgermq.client.errors import AdminError
 from ledgermq.client.outgoing import check_group, check_topic
@@ -90,7 +89,10 @@ async def create_profile(
         assert made.keys
         await admin.create_user(name, made.keys.secret_key, cluster=cluster)
         await admin.set_rules(name, rules, cluster=cluster)
-        missing = await _missing(admin, topics)
+    async with common.session() as session:
+        existing = await session.topics()
+        cluster = cluster or min((await session.cluster_info()).cluster_addr_table, default="")
+    missing = [topic for topic in topics if topic not in existing and not topic.endswith("*")]
     if common.as_json:
         output.show_json({"profile": str(path), **made.values, profile.ENDPOINTS: _endpoints(made)})
         return
@@ -100,13 +102,8 @@ async def create_profile(
         output.print_line(
             "",
             f"These topics do not exist yet: {', '.join(missing)}. gRPC clients need them first:"
-            f" mqadmin updateTopic -c {cluster or 'CLUSTER'} -t {missing[0]}",
+            f" mqadmin updateTopic -c {cluster} -t {missing[0]}",
         )
-
-
-async def _missing(admin: Admin, topics: Sequence[str]) -> list[str]:
-    existing = await admin.topics()
-    return [topic for topic in topics if topic not in existing and not topic.endswith("*")]
 
 
 def _existing(path: Path, name: str) -> Profile:

@@ -62,9 +62,9 @@ def nothing_runs(settings: Settings) -> str:
     """Return the text for a command that needs a local cluster, and finds none."""
     start_it = next_command(settings, "start", settings.deployment)
     return (
-        f"Nothing runs in {settings.folder}, and this command needs a local cluster. Start it:"
-        f" {start_it}\nFor a deployed cluster, use {program('ledgermq')} drill or"
-        f" {program('mqadmin')} groupStatus, with -n or ${PROFILE_VARIABLE}."
+        f"This command needs a local cluster. For a deployed one, use {program('ledgermq')} drill"
+        f" or {program('mqadmin')} groupStatus, with -n or ${PROFILE_VARIABLE}.\n"
+        f"Nothing runs in {settings.folder}. Start it: {start_it}"
     )
 
 

@@ -16,6 +16,7 @@ from ledgermq.local.load import CHECK_S, Counts, Load, Shape, own_topic
 
 from .current import (
     chosen_name_servers,
+    is_name_server_of,
     local_cluster_for_load,
     name_servers_option,
     quiet_clients,
@@ -71,7 +72,7 @@ def load(name_server: str | None, cluster: str | None) -> None:
     """Send and consume until Ctrl-C, and count the messages; exit with 1 if one is lost."""
     addresses, settings = chosen_name_servers(name_server)
     quiet_clients()
-    if addresses:
+    if addresses and not (is_name_server_of(settings, addresses) and Cluster(settings).running()):
         with own_topic(addresses, TOPIC, cluster) as shape, Load(addresses, shape) as running:
             _run(running, f"{shape.topic} at {without_password(addresses)}")
             counts, works = running.check(CHECK_S), True

@@ -153,7 +153,7 @@ class BrokerGroup:
                 )
         if "" in poll.members or (poll.leader and not poll.leader.status.peers):
             raise TrialError(
-                f"{printable(self.name)} is a master or a group of one, so it has no failover."
+                f"No drill: {printable(self.name)} is a master, a group of one, or a Java broker."
             )
         if troubles := self.troubles(poll):
             causes = [f"{name} {trouble}" for name, trouble in troubles.items()]
