@@ -74,6 +74,59 @@ def check():
 globals()[sys.argv[1]]()
 """
 
+# The handler looks first and records later, with only 5 ms between the two.
+BILLING = """
+import os, sys, time
+from pathlib import Path
+from ledgermq import sync
+
+charges = Path(os.environ["LEDGERMQ_CHAOS_FOLDER"], "charges")
+
+def charge(message):
+    if message.body.decode() not in charges.read_text().split():
+        time.sleep(0.005)
+        with charges.open("a") as file:
+            file.write(message.body.decode() + " ")
+
+def setup():
+    charges.touch()
+    with sync.Admin() as admin:
+        admin.create_topic("Orders")
+
+def worker():
+    sync.SimpleConsumer("billing", "Orders", start="earliest", lease=5).serve(charge)
+
+def load():
+    with sync.Producer("shop", timeout=30) as producer:
+        for number in range(120):
+            producer.send("Orders", str(number))
+            time.sleep(0.05)
+
+def check():
+    numbers = charges.read_text().split()
+    print(len(numbers) - len(set(numbers)), "charged twice")
+    sys.exit(len(numbers) != len(set(numbers)))
+
+globals()[sys.argv[1]]()
+"""
+
+
+def run_billing(folder: Path, options: str) -> dict[str, Any]:
+    shop = make_shop(folder)
+    (shop / "bill.py").write_text(BILLING)
+    roles = " ".join(f"--{role} 'python bill.py {role}'" for role in ("setup", "worker", "check"))
+    run(shop, f"ledgermq chaos --seed 1 {options} {roles} -- python bill.py load")
+    return report(shop)
+
+
+def test_deliver_again_overlaps_two_calls(tmp_path: Path) -> None:
+    found = run_billing(tmp_path, "--only 'deliver again'")["program"]
+    assert found["failure"]["likely_bugs"] == ["the handler is not idempotent"]
+
+
+def test_a_short_full_run_kills_the_leader(tmp_path: Path) -> None:
+    assert "kill the leader" in [fault["kind"] for fault in run_billing(tmp_path, "")["faults"]]
+
 
 def run_till(folder: Path, bug: str, options: str) -> dict[str, Any]:
     shop = make_shop(folder)

@@ -196,7 +196,7 @@ def test_the_dashboard_uses_the_profile(tmp_path, monkeypatch):
             with browser.open(url, timeout=30) as response:
                 return response.read().decode()
 
-        wait_until(lambda: re.search(r"3\s*/\s*3", re.sub("<[^>]*>", "", page())), 30, "all nodes")
+        wait_until(lambda: re.search(r"6\s*/\s*6", re.sub("<[^>]*>", "", page())), 30, "all nodes")
 
 
 def test_celery_uses_the_profile():

@@ -53,7 +53,7 @@ def test_start_status_and_stop(fast_try: FastTry) -> None:
 
     assert "Stopped:" in fast_try("stop").stdout
     assert fast_try.processes() == []
-    assert "needs a local cluster" in fast_try("status", code=5).stderr
+    assert fast_try("status", code=5).stdout.count(" down ") == 5
 
 
 def test_command_that_a_missing_name_server_advises_lets_a_program_send(fast_try: FastTry) -> None:
