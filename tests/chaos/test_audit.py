@@ -178,7 +178,7 @@ def test_deliver_again_passes_over_a_topic_without_a_victim(shop: Shop) -> None:
     shop.admin.create_topic("Idle", queues=1)
     for topic in ("Idle", "Orders"):
         shop.send(topic, "skipped")
-    with sync.SimpleConsumer("stock", {"Idle": "*", "Orders": "*"}) as consumer:
+    with sync.SimpleConsumer("stock", {"Idle": "*", "Orders": "*"}, start="latest") as consumer:
         consumer.receive(timeout=0)
         shop.look("stock")
         shop.send("Orders", "order 1")

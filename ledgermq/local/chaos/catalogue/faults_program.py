@@ -128,7 +128,7 @@ def _overlap_calls(traffic: Traffic, watch: Watch, workers: Sequence[Worker]) ->
     If nothing is sent meanwhile, they may be the senders, so it is tried again while they run.
     """
     topics = _unordered_topics(traffic, watch)
-    for frozen, wait_s in ((workers, _FROZEN_S), ((), _OVERLAP_S)):
+    for frozen, wait_s in ((workers, _FROZEN_S), ((), _OVERLAP_S)) if topics else ():
         copies = len(watch.copies)
         with ExitStack() as thaw:
             for worker in frozen:
