@@ -168,5 +168,6 @@ def test_the_verdict_counts_a_real_loss(tmp_path: Path) -> None:
         raft.wait_for_sends()
         raft.button("Stop load").click()
         verdict = raft.page.get_by_text(re.compile(r"[1-9][\d,]* acknowledged messages are lost"))
-        expect(verdict).to_be_visible(timeout=120_000)
+        expect(raft.button("Start load")).to_be_visible(timeout=120_000)
+        expect(verdict).to_be_visible()
         assert raft.count("Lost") == raft.count("Acknowledged") - raft.count("Received") > 0
