@@ -1,6 +1,8 @@
 """In a browser, the dashboard warns before a loss, and shows what it does not know as unknown."""
 
 import re
+import signal
+import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,11 +13,14 @@ from zoneinfo import ZoneInfo
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from ledgermq import Reject, sync
+from ledgermq import Reject, Retry, sync
+from ledgermq.dashboard.users import Users
 from ledgermq.local import Cluster, on_free_ports
 from tests.support import wait_until
 from tests.support.browser import browser_page, check_layout, open_dialog, press, running_dashboard
 from tests.support.users import USER_KEYS
+
+from .raft_page import RaftPage
 
 pytestmark = [pytest.mark.slow, pytest.mark.browser]
 
@@ -193,6 +198,66 @@ def test_each_letter_of_a_burst_is_redelivered_once(page, cluster, admin, tmp_pa
         while found := consumer.receive(32, timeout=5):
             bodies += [int(message.body) for message in found]
     assert sorted(bodies) == list(range(130))
+
+
+def test_a_dialog_names_retries_and_the_members_that_ignore_a_limit(page, cluster, admin):
+    backlog(cluster, "Mails", "mailer", 6)
+
+    def fail(_message):
+        raise Retry(delay=600)
+
+    with sync.Consumer("mailer", "Mails", cluster.settings.name_server) as consumer:
+        worker = threading.Thread(target=consumer.run, args=(fail,))
+        worker.start()
+        visit(page, "/consumer?group=mailer")
+        dialog = open_dialog(page, "Change", Retries="1")
+        expect(dialog).to_contain_text("they keep their own number of retries: 127.0.0.1@")
+        cancel(dialog)
+        expect(dialog := open_dialog(page, "Delete")).to_contain_text("1 connected members")
+        cancel(dialog)
+    worker.join()
+    expect(open_dialog(page, "Skip backlog")).to_contain_text("wait for a retry still come")
+
+
+def test_an_action_after_the_end_of_a_login_leads_to_the_next_one(cluster, admin, tmp_path):
+    users = Users(tmp_path / "users.properties")
+    users.add("anna", "correct horse", "operate")
+    with (
+        running_dashboard(cluster, tmp_path, "--users", str(users.path)) as url,
+        browser_page([]) as page,
+    ):
+        page.goto(url)
+        page.get_by_label("User").fill("anna")
+        page.get_by_label("Password").fill("correct horse")
+        page.keyboard.press("Enter")
+        page.get_by_role("link", name="Topics").click()
+        dialog = open_dialog(page, "New topic", Topic="Late")
+        page.context.clear_cookies()
+        dialog.get_by_role("button", name="New topic").click()
+        expect(page.get_by_label("Password")).to_be_visible()
+    assert "Late" not in admin.topics()
+
+
+def test_a_paused_node_and_a_failed_start_are_shown_as_they_are(cluster, tmp_path):
+    leader = cluster.wait_for_leader()
+    node = next(node for node in cluster.brokers if node != leader)
+    cluster.send_signal([node], signal.SIGSTOP)
+    with dashboard(cluster, tmp_path) as page:
+        raft = RaftPage(page, cluster)
+        visit(page, "/raft")
+        expect(raft.node(node.name)).to_contain_text("Paused")
+        expect(page.locator("tbody tr")).to_have_count(3)
+        expect(raft.events(f"{leader.name} does not respond")).to_have_count(0)
+        raft.button("Kill", raft.node(node.name)).dblclick()
+        expect(raft.node(node.name)).to_contain_text("Down")
+        error = page.locator("#toasts .bad")
+        expect(error).to_have_count(0)
+        with socket.create_server(("127.0.0.1", node.port)):
+            raft.button("Start", raft.node(node.name)).click()
+            expect(error).to_contain_text(str(node.port))
+        raft.button("Start", raft.node(node.name)).click()
+        raft.settle()
+        expect(error).to_have_count(0)
 
 
 def test_nothing_is_changed_while_a_broker_group_is_down(tmp_path):

@@ -71,6 +71,7 @@ def test_no_majority_by_keyboard_in_both_languages(raft: RaftPage, tmp_path: Pat
         expect(raft.link(*ends).locator("b")).to_have_text("Cut")
     expect(raft.notice).to_contain_text("Without a majority, no leader can be elected.")
     expect(raft.figure("Nodes in touch")).to_have_text("1 / 3")
+    expect(raft.events("restarts as planned")).to_have_count(3)
     page.screenshot(path=tmp_path / "all-links-cut.png")
     page.keyboard.press("t")
     page.get_by_role("button", name="中文").click()

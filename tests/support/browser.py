@@ -77,7 +77,9 @@ def check_layout(page: Page, picture: Path) -> None:
 
 
 @contextmanager
-def running_dashboard(cluster: Cluster, folder: Path, **variables: str) -> Iterator[str]:
+def running_dashboard(
+    cluster: Cluster, folder: Path, *options: str, **variables: str
+) -> Iterator[str]:
     """Run `ledgermq dashboard` for a local cluster, and yield the address that it prints."""
     env = os.environ | {
         "STORE_ROOT": str(cluster.settings.folder),
@@ -85,7 +87,7 @@ def running_dashboard(cluster: Cluster, folder: Path, **variables: str) -> Itera
         "NAMESRV_ADDR": "",
         **variables,
     }
-    command = [sys.executable, "-P", "-m", "ledgermq", "dashboard", "--port", "0"]
+    command = [sys.executable, "-P", "-m", "ledgermq", "dashboard", "--port", "0", *options]
     with subprocess.Popen(
         command, cwd=folder, env=env, stdout=subprocess.PIPE, text=True
     ) as process:

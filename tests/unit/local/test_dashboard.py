@@ -93,12 +93,13 @@ def test_adding_a_user(folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: An
 
 @pytest.mark.parametrize(("deployment", "page"), [("single", ""), ("dledger", "/raft")])
 def test_start_shows_the_cluster(folder: Path, monkeypatch, deployment: str, page: str) -> None:
-    done: list[str] = []
+    done: list[object] = []
     monkeypatch.setattr(start, "_start", lambda settings, **_: done.append(settings.deployment))
-    monkeypatch.setattr(start.dashboard, "run", lambda s, page: done.extend([s.name_server, page]))
+    monkeypatch.setattr(start, "port_trouble", lambda *_: "it is taken")
+    monkeypatch.setattr(start.dashboard, "run", lambda s, **kw: done.extend([s.name_server, kw]))
     with pytest.raises(SystemExit):
         cli.main(["start", deployment, "--dashboard"])
-    assert done == [deployment, "127.0.0.1:9876", page]
+    assert done == [deployment, "127.0.0.1:9876", {"page": page, "port": 0}]
 
 
 @pytest.mark.parametrize(
