@@ -71,6 +71,7 @@ def test_no_majority_by_keyboard_in_both_languages(raft: RaftPage, tmp_path: Pat
         expect(raft.link(*ends).locator("b")).to_have_text("Cut")
     expect(raft.notice).to_contain_text("Without a majority, no leader can be elected.")
     expect(raft.figure("Nodes in touch")).to_have_text("1 / 3")
+    expect(raft.events("restarts as planned")).to_have_count(3)
     page.screenshot(path=tmp_path / "all-links-cut.png")
     page.keyboard.press("t")
     page.get_by_role("button", name="中文").click()
@@ -159,7 +160,7 @@ def test_the_verdict_counts_a_real_loss(tmp_path: Path) -> None:
         raft.button("Start load").click()
         raft.wait_for_sends()
         with sync.Admin(raft.cluster.settings.name_server) as admin:
-            [topic] = [name for name in admin.topics() if "load" in name.lower()]
+            topic = "ledgermq-load"
             admin.create_topic(topic, readable=False)
             raft.wait_for_sends()
             raft.wait_for_sends()
@@ -168,5 +169,6 @@ def test_the_verdict_counts_a_real_loss(tmp_path: Path) -> None:
         raft.wait_for_sends()
         raft.button("Stop load").click()
         verdict = raft.page.get_by_text(re.compile(r"[1-9][\d,]* acknowledged messages are lost"))
-        expect(verdict).to_be_visible(timeout=120_000)
+        expect(raft.button("Start load")).to_be_visible(timeout=120_000)
+        expect(verdict).to_be_visible()
         assert raft.count("Lost") == raft.count("Acknowledged") - raft.count("Received") > 0
