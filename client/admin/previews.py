@@ -5,23 +5,26 @@ The dashboard shows a preview, and `mqadmin` prints it. One that fails never sto
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import ClientError
+from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.bodies.stats import MessageQueue, OffsetWrapper
 from ledgermq.remoting.names import RETRY_PREFIX
 
 from .connections import connected_consumers
-from .groups import groups_of, is_own_group, progress, progress_at
+from .groups import groups_of, is_own_group, progress, progress_at, stored_offsets
 from .session import Session, TopicMissingError, present_leaders
-from .topics import offset_at, topic_offsets
+from .topics import offset_at, queue_offsets, topic_offsets
 
 _PREVIEW_S: Final = 3.0
 _MOST_EFFECTS: Final = 20
+_HOUR_MS: Final = 3_600_000
 
 
 class Kind(StrEnum):
@@ -39,12 +42,12 @@ class Kind(StrEnum):
 
 
 _SENTENCES: Final = {
-    Kind.LOSES: "the consumer group {name} loses {count:,} unfinished messages of {topic}",
-    Kind.REPEATS: "the consumer group {name} gets {count:,} messages of {topic} again",
-    Kind.RETRIES: "the consumer group {name} still gets its {count:,} retries",
-    Kind.MEMBERS: "{count:,} connected members create the consumer group {name} again, and may"
-    " repeat or skip messages",
-    Kind.DELETES: "{count:,} stored messages of {topic} are deleted",
+    Kind.LOSES: "the consumer group {name} loses {count:,} unfinished message{s} of {topic}",
+    Kind.REPEATS: "the consumer group {name} gets {count:,} message{s} of {topic} again",
+    Kind.RETRIES: "the consumer group {name} still gets the retries of {count:,} message{s}",
+    Kind.MEMBERS: "the consumer group {name} is created again by its {count:,} connected"
+    " member{s}, which may repeat or skip messages",
+    Kind.DELETES: "this deletes {count:,} stored message{s} of {topic}",
     Kind.HIDES: "{count:,} messages of {topic}, which no consumer group has read, become hidden",
     Kind.UNREACHABLE: "the broker group {name} cannot be reached, so it does not get the change",
     Kind.UNKNOWN: "what this change does to unread messages is not known: {name}",
@@ -61,10 +64,13 @@ class Effect(NamedTuple):
     number: int = 0
 
     def __str__(self) -> str:
-        return _SENTENCES[self.kind].format(name=self.name, topic=self.topic, count=self.number)
+        values = {"name": self.name, "topic": self.topic, "count": self.number}
+        return _SENTENCES[self.kind].format(**values, s="" if self.number == 1 else "s")
 
 
 Effects = AsyncIterator[Effect]
+# The addresses of the leaders that get a change; None for all.
+Leaders = Collection[str] | None
 
 
 async def preview(effects: Effects) -> list[Effect]:
@@ -87,15 +93,24 @@ async def preview(effects: Effects) -> list[Effect]:
 async def unreachable(session: Session, topics: Iterable[str] = ()) -> list[str]:
     """Return the broker groups without a leader, and those that these topics lack."""
     groups = (await session.cluster_info()).broker_addr_table
-    found = {name for name, group in groups.items() if not group.leader}
+    leaderless = {name for name, group in groups.items() if not group.leader}
+    return sorted(leaderless | await _absent(session, topics))
+
+
+async def _absent(session: Session, topics: Iterable[str]) -> set[str]:
+    found: set[str] = set()
     for topic in topics:
         with suppress(TopicMissingError):
             found.update((await session.route(topic)).lmq_absent or ())
-    return sorted(found)
+    return found
 
 
-async def _unreachable(session: Session, topics: Iterable[str]) -> list[Effect]:
-    return [Effect(Kind.UNREACHABLE, name) for name in await unreachable(session, topics)]
+async def _unreachable(
+    session: Session, topics: Iterable[str], leaders: Leaders = None
+) -> list[Effect]:
+    """A change at chosen leaders does not concern the leaderless groups of other clusters."""
+    names = await (unreachable if leaders is None else _absent)(session, topics)
+    return [Effect(Kind.UNREACHABLE, name) for name in sorted(names)]
 
 
 # --- the changes ----------------------------------------------------------------------------------
@@ -107,12 +122,12 @@ async def of_reset(
     """A consumer group continues at a time, None for the end; without `skips` it only goes back."""
     for effect in await _unreachable(session, [topic]):
         yield effect
-    queues = await _queues(session, group, topic)
+    everything = await _queues(session, group)
+    queues = _of_topic(everything, topic)
     for effect in _moves(group, queues, await _offsets_at(session, queues, at_ms)):
         if skips or effect.kind is not Kind.LOSES:
             yield effect
     own = RETRY_PREFIX + group, f"{RETRY_PREFIX}{group}_{topic}"
-    everything = (await progress(session, group)).offset_table
     retries = sum(at.lag for queue, at in everything.items() if queue.topic in own)
     yield Effect(Kind.RETRIES, group, topic, retries)
 
@@ -121,49 +136,88 @@ async def of_queue_reset(
     session: Session, group: str, topic: str, place: tuple[str, int], offset: int
 ) -> Effects:
     """A consumer group continues at an offset in one queue; `place` is its leader and its id."""
-    table = (await progress_at(session, place[0], group, topic)).offset_table
+    table = await _queues(session, group, leaders=[place[0]])
     offsets = {q: offset for q in table if (q.topic, q.queue_id) == (topic, place[1])}
     for effect in _moves(group, table, offsets):
         yield effect
 
 
 async def of_clone(session: Session, source: str, target: str, topic: str) -> Effects:
-    """A consumer group gets the offsets of another one."""
-    offsets = {q: at.consumer_offset for q, at in (await _queues(session, source, topic)).items()}
+    """A consumer group gets the offsets that another one has stored."""
     for effect in await _unreachable(session, [topic]):
         yield effect
-    for effect in _moves(target, await _queues(session, target, topic), offsets):
+    if not (queues := _of_topic(await _queues(session, target), topic)):
+        return
+    tables = await session.at_leaders(stored_offsets)
+    stored = {name: table.get((topic, source), {}) for name, table in tables.items()}
+    found = {queue: stored.get(queue.broker_name, {}).get(queue.queue_id) for queue in queues}
+    for effect in _moves(target, queues, {q: at for q, at in found.items() if at is not None}):
         yield effect
 
 
-async def of_group_deletion(session: Session, group: str) -> Effects:
-    """A consumer group is deleted with its offsets."""
+async def of_group_deletion(
+    session: Session,
+    group: str,
+    leaders: Leaders = None,
+    *,
+    with_offsets: bool = True,
+    topics: Collection[str] = (),
+) -> Effects:
+    """A consumer group is deleted, and with it these topics of its own."""
     lags: Counter[str] = Counter()
-    for queue, at in (await progress(session, group)).offset_table.items():
+    for queue, at in (await _queues(session, group, leaders=leaders)).items():
         lags[queue.topic] += at.lag
-    for effect in await _unreachable(session, lags):
+    for effect in await _unreachable(session, lags, leaders):
         yield effect
     for topic, lag in sorted(lags.items()):
-        yield Effect(Kind.LOSES, group, topic, lag)
+        if with_offsets or topic in topics:
+            yield Effect(Kind.LOSES, group, topic, lag)
+    for topic in topics:
+        if topic not in lags:
+            yield await _deleted(session, topic, leaders)
     if members := await connected_consumers(session, group):
         yield Effect(Kind.MEMBERS, group, number=len(members.connection_set))
 
 
-async def of_topic_deletion(session: Session, topic: str) -> Effects:
+async def of_topic_deletion(session: Session, topic: str, leaders: Leaders = None) -> Effects:
     """A topic is deleted; one that does not exist has no effects."""
-    for effect in await _unreachable(session, [topic]):
+    for effect in await _unreachable(session, [topic], leaders):
         yield effect
     with suppress(TopicMissingError):
-        stored = (await topic_offsets(session, topic)).values()
-        yield Effect(Kind.DELETES, "", topic, sum(o.max_offset - o.min_offset for o in stored))
-        async for effect in of_expiry(session, topic, None):
+        yield await _deleted(session, topic, leaders)
+        async for effect in of_expiry(session, topic, None, leaders):
             yield effect
 
 
-async def of_expiry(session: Session, topic: str, before_ms: int | None) -> Effects:
+async def _deleted(session: Session, topic: str, leaders: Leaders) -> Effect:
+    if leaders is None:
+        tables = [await topic_offsets(session, topic)]
+    else:
+        asked = (queue_offsets(session, address, topic, missing_ok=True) for address in leaders)
+        tables = await asyncio.gather(*asked)
+    stored = sum(at.max_offset - at.min_offset for table in tables for at in table.values())
+    return Effect(Kind.DELETES, "", topic, stored)
+
+
+async def of_topic_change(
+    session: Session, topic: str, leaders: Collection[str], attributes: Mapping[str, str]
+) -> Effects:
+    """A topic that exists gets other settings; `attributes` has keys "+name" or "-name"."""
+    for effect in await _unreachable(session, [topic], leaders):
+        yield effect
+    kept = {RESERVE_TIME: attributes.get(f"+{RESERVE_TIME}", "")}
+    if hours := TopicConfig(attributes=kept).reserve_hours:
+        before_ms = max(0, wall_ms() - hours * _HOUR_MS)
+        async for effect in of_expiry(session, topic, before_ms, leaders):
+            yield effect
+
+
+async def of_expiry(
+    session: Session, topic: str, before_ms: int | None, leaders: Leaders = None
+) -> Effects:
     """The messages that were stored before a time are removed; None: all."""
     for group in filter(is_own_group, await groups_of(session, topic)):
-        queues = await _queues(session, group, topic)
+        queues = await _queues(session, group, topic, leaders)
         yield _moves(group, queues, await _offsets_at(session, queues, before_ms))[0]
 
 
@@ -186,9 +240,20 @@ async def of_fewer_queues(session: Session, topic: str, counts: Mapping[str, int
 _Queues = Mapping[MessageQueue, OffsetWrapper]
 
 
-async def _queues(session: Session, group: str, topic: str) -> _Queues:
-    table = (await progress(session, group, topic)).offset_table
-    return {queue: at for queue, at in table.items() if queue.topic == topic}
+async def _queues(
+    session: Session, group: str, topic: str | None = None, leaders: Leaders = None
+) -> _Queues:
+    """Return a group's progress in all that it reads, or in a topic, even one that it does not."""
+    if leaders is None:
+        found = [await progress(session, group, topic)]
+    else:
+        found = await asyncio.gather(*(progress_at(session, at, group, topic) for at in leaders))
+    queues = {queue: at for stats in found for queue, at in stats.offset_table.items()}
+    return queues if topic is None else _of_topic(queues, topic)
+
+
+def _of_topic(queues: _Queues, topic: str) -> _Queues:
+    return {queue: at for queue, at in queues.items() if queue.topic == topic}
 
 
 async def _offsets_at(

@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import signal
 import sys
+import threading
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import wraps
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -30,6 +32,7 @@ from .output import on_terminal, print_line, warn
 
 if TYPE_CHECKING:
     from ledgermq.client.admin.admin import Admin
+    from ledgermq.client.admin.previews import Effects
 
 
 class Command(click.Command):
@@ -71,10 +74,15 @@ def _full_name(word: str, names: set[str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class CommonOptions:
-    """The options that every subcommand has besides its own."""
+    """The options that every subcommand has besides its own.
+
+    Attributes:
+        question: what `preview` asks; empty if nobody is to be asked.
+    """
 
     name_servers: list[str]
     as_json: bool
+    question: str = ""
 
     def session(self, timeout_ms: int = DEFAULT_TIMEOUT_MS) -> Session:
         """Return a session with the given name servers."""
@@ -85,6 +93,16 @@ class CommonOptions:
         if not self.as_json:
             print_line(*lines)
 
+    async def preview(self, *changes: "Effects") -> None:
+        """Say on stderr what changes are about to do, each effect once; then ask the question."""
+        from ledgermq.client.admin.previews import preview  # noqa: PLC0415 (few commands need it)
+
+        found = await asyncio.gather(*map(preview, changes))
+        for effect in dict.fromkeys(effect for effects in found for effect in effects):
+            warn(str(effect))
+        if self.question:
+            ask(self.question)
+
     def admin(self) -> "Admin":
         """Return the client's `Admin` with the given name servers."""
         from ledgermq.client.admin.admin import Admin  # noqa: PLC0415 (most commands do not need it)
@@ -92,17 +110,34 @@ class CommonOptions:
         return Admin(";".join(self.name_servers))
 
 
+def ask(question: str) -> None:
+    """Ask on the terminal; "no" or Ctrl-C ends the command."""
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            # The handler of asyncio only cancels the task, which would wait for the answer first.
+            handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+            stack.callback(signal.signal, signal.SIGINT, handler)
+        click.confirm(printable(question), abort=True, err=True)
+
+
 Body = Callable[..., Coroutine[Any, Any, None]]
 JSON_OPTION = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 def subcommand(
-    name: str, *, help_text: str, examples: str, modifies: bool = False, question: str = ""
+    name: str,
+    *,
+    help_text: str,
+    examples: str,
+    modifies: bool = False,
+    question: str = "",
+    previews: bool = False,
 ) -> Callable[[Body], click.Command]:
     """Turn an async function `(common: CommonOptions, **options)` into a click command.
 
     Commands that only read can repeat with --watch. A command that destroys something has a
     `question`, in which {name} is the value of an option: it is asked on a terminal, without --yes.
+    If it `previews`, it must call `common.preview`, which asks after it has shown the effects.
 
     Words that belong to no option, as in `topicList -c DefaultCluster`, are ignored with a warning,
     because upstream ignores them. A command that modifies the cluster (`modifies`) refuses them:
@@ -114,9 +149,12 @@ def subcommand(
         def run(*, yes: bool = False, **options: Any) -> None:
             if options.get("broker_addr") is not None and "cluster" in options:
                 options["cluster"] = None  # upstream reads -c only without -b
-            if question and not yes and sys.stdin.isatty():
-                click.confirm(_filled(question, options), abort=True, err=True)
-            _run(function, **options)
+            asked = (
+                _filled(question, options) if question and not yes and sys.stdin.isatty() else ""
+            )
+            if asked and not previews:
+                ask(asked)
+            _run(function, asked if previews else "", **options)
 
         for option in _shared_options(modifies=modifies, asks=bool(question)):
             run = option(run)
@@ -178,7 +216,7 @@ def _filled(question: str, options: dict[str, Any]) -> str:
         name: ", ".join(value) if isinstance(value, tuple) else str(value)
         for name, value in options.items()
     }
-    return printable(question.format(**texts))
+    return question.format(**texts)
 
 
 def find_name_servers(text: str) -> list[str]:
@@ -207,6 +245,8 @@ def find_name_servers(text: str) -> list[str]:
 
 def _run(
     function: Body,
+    question: str,
+    /,
     *,
     namesrv_addr: str,
     as_json: bool,
@@ -217,7 +257,7 @@ def _run(
     for word in context.args:
         warn(f"{word!r} belongs to no option of {context.info_name} and has no effect")
     with reported_errors(), asyncio.Runner(loop_factory=PlainLoop) as runner:
-        common = CommonOptions(find_name_servers(namesrv_addr), as_json)
+        common = CommonOptions(find_name_servers(namesrv_addr), as_json, question)
         if watch_s is None:
             runner.run(function(common, **options))
         else:

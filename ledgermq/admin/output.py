@@ -8,14 +8,11 @@ import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from ledgermq.process.printable import printable
-
-if TYPE_CHECKING:
-    from ledgermq.client.admin.previews import Effects
 
 
 @dataclass(slots=True)
@@ -141,14 +138,6 @@ def print_line(*texts: str) -> None:
 def warn(text: str) -> None:
     """Write a line to stderr; stdout is for the command's result."""
     sys.stderr.write(f"mqadmin: {printable(text)}\n")
-
-
-async def show_preview(effects: "Effects") -> None:
-    """Say on stderr what a change is about to do."""
-    from ledgermq.client.admin.previews import preview  # noqa: PLC0415 (few commands need it)
-
-    for effect in await preview(effects):
-        warn(str(effect))
 
 
 def show_changes(subject: str, address: str, differences: Iterable[str]) -> None:

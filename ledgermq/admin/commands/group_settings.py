@@ -154,6 +154,7 @@ async def update_sub_group(
     """,
     modifies=True,
     question="Delete the consumer group {group}?",
+    previews=True,
 )
 @BROKER
 @CLUSTER
@@ -167,21 +168,24 @@ async def delete_sub_group(
     where = f" in cluster [{cluster}]" if cluster else ""
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
-        if remove:
-            await output.show_preview(previews.of_group_deletion(session, group))
+        known = await session.topics() if cluster else []
+        own = [topic for topic in (RETRY_PREFIX + group, DLQ_PREFIX + group) if topic in known]
+        other = await _popper(session, group, known) if RETRY_PREFIX + group in own else None
+        topics = [topic for topic in own if not (other and topic.startswith(RETRY_PREFIX))]
+        await common.preview(
+            previews.of_group_deletion(session, group, leaders, with_offsets=remove, topics=topics)
+        )
         for addr in leaders:
             await delete_group(session, addr, group, with_offsets=remove)
             if not common.as_json:
                 output.print_line(
                     f"delete subscription group [{group}] from broker [{addr}]{where} success."
                 )
-        known = await session.topics() if cluster else []
-        for topic in {RETRY_PREFIX + group, DLQ_PREFIX + group}.intersection(known):
-            if topic.startswith(RETRY_PREFIX) and (other := await _popper(session, group, known)):
+        for topic in own:
+            if topic not in topics:
                 if not common.as_json:
                     output.print_line(f"topic [{topic}] stays: it has the retries of {other}.")
                 continue
-            await output.show_preview(previews.of_topic_deletion(session, topic))
             await delete_topic(session, topic, cluster or "", await session.leaders(cluster or ""))
             if not common.as_json:
                 output.print_line(f"delete topic [{topic}] from cluster [{cluster}] success.")

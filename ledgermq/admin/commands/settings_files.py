@@ -19,6 +19,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.base.errors import PeerError
+from ledgermq.client.admin import previews
 from ledgermq.client.admin.brokers import broker_config
 from ledgermq.client.admin.groups import group_table, is_own_group, put_groups
 from ledgermq.client.admin.hidden_messages import reporting_queues
@@ -209,6 +210,11 @@ async def update_topic_list(
                 )
                 entry.add_to(batches, f"topic {name}", updates)
                 if warns:
+                    if any(update.before for update in updates.values()):
+                        changes = as_map(entry.attribute_changes())
+                        await common.preview(
+                            previews.of_topic_change(session, name, leaders, changes)
+                        )
                     await warn_of_reordering(session, name, queues_after(updates))
                     await reports.enter_async_context(
                         reporting_queues(session, updates, output.warn)
@@ -272,6 +278,13 @@ class _Entry(Generic[S]):
     settings: S
     written: Mapping[str, object]
 
+    def attribute_changes(self) -> list[str]:
+        """Return the written attributes, each as "+name=value" or "-name"."""
+        return [
+            name if name.startswith("-") else f"+{name.removeprefix('+')}={value}"
+            for name, value in self.settings.attributes.items()
+        ]
+
     def add_to(
         self, batches: Mapping[str, _Batch[S]], subject: str, updates: Mapping[str, Update[S]]
     ) -> None:
@@ -283,11 +296,7 @@ class _Entry(Generic[S]):
             if self.written.get(key) is not None
         }
         require_given(subject, updates.values(), given)
-        own = given.pop("attributes", {})
-        changes = [
-            name if name.startswith("-") else f"+{name.removeprefix('+')}={value}"
-            for name, value in own.items()
-        ]
+        own, changes = given.pop("attributes", {}), self.attribute_changes()
         for addr, update in updates.items():
             update.set(**given)
             attributes = as_map(update.inherited(changes)) | own

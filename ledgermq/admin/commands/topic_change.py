@@ -20,7 +20,7 @@ from ledgermq.client.admin.reordering import would_reorder
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import delete_topic as delete_everywhere
 from ledgermq.client.admin.topics import put_topic
-from ledgermq.client.admin.updates import Update, queues_after, topic_updates, with_bits
+from ledgermq.client.admin.updates import Update, as_map, queues_after, topic_updates, with_bits
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
@@ -93,6 +93,8 @@ async def update_topic(
             session, topic, named, is_given=bool(values["order"]), merge=cluster is None
         )
         queues = queues_after(updates)
+        if any(update.before for update in updates.values()):
+            await common.preview(previews.of_topic_change(session, topic, updates, as_map(changes)))
         await warn_of_reordering(session, topic, queues)
         layout = await first_layout(session, {name: queues[a] for name, a in leaders.items()})
         for addr, update in updates.items():
@@ -243,6 +245,7 @@ def describe(settings: TopicConfig, changes: str = "") -> str:
     """,
     modifies=True,
     question="Delete the topics {texts} of the cluster {cluster} with their messages?",
+    previews=True,
 )
 @click.option("-c", "--clusterName", "cluster", required=True, help="Every group of this cluster.")
 @click.option(
@@ -265,8 +268,9 @@ async def delete_topic(common: CommonOptions, cluster: str, texts: Sequence[str]
         with suppress(BrokerRefused):  # a name server may hide its topics
             for topic in sorted(set(topics).difference(await session.topics())):
                 output.warn(f"the name server {session.name_server} has no topic {topic}")
-        effects = (previews.of_topic_deletion(session, topic) for topic in topics)
-        await asyncio.gather(*map(output.show_preview, effects))
+        await common.preview(
+            *(previews.of_topic_deletion(session, topic, leaders.values()) for topic in topics)
+        )
         outcomes = await asyncio.gather(
             *(_delete(session, common, leaders, cluster, topic) for topic in topics)
         )

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, TOPIC, chosen_leaders
+from ledgermq.client.admin import previews
 from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, delete_value, get_value, put_value
 from ledgermq.client.admin.reordering import would_reorder, writable_queues
@@ -46,6 +47,7 @@ async def update_topic_perm(
                 f"{broker_addr or cluster} has no topic {topic}", "List topics: mqadmin topicList"
             )
         queues = {a: writable_queues(t.write_queue_nums, int(perm)) for a, t in settings.items()}
+        await common.preview(previews.of_topic_change(session, topic, leaders, {}))
         await would_reorder(session, topic, queues, output.warn)
         layout = None
         if cluster and any(one.is_lite for one in settings.values()):

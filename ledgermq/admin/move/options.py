@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import click
 
 from ledgermq.admin import output
-from ledgermq.process.printable import printable
+from ledgermq.admin.command import ask
 
 ABANDON = click.option(
     "--abandon",
@@ -31,7 +31,7 @@ def confirm(notices: Sequence[str], question: str, *, is_confirmed: bool) -> Non
     for notice in notices:
         output.warn(notice)
     if can_ask(is_confirmed=is_confirmed):
-        click.confirm(printable(question), abort=True, err=True)
+        ask(question)
 
 
 def refusal_notice(ordered_topics: Sequence[str]) -> str:

@@ -25,7 +25,7 @@ from ledgermq.remoting.bodies.route import LEADER as LEADER_KEY
 from tests.support import free_ports, until
 from tests.support.brokers import Brokers
 
-from .conftest import mqadmin
+from .conftest import CLUSTER, GROUP, SECOND, mqadmin
 
 GONE = ConnectError("10.0.0.1:10911", "connection refused")
 LOCKED = PeerError(16, "AclException: No accessKey is configured")
@@ -195,6 +195,55 @@ def test_finding(facts, problem):
 
     assert [finding.problem for finding in found] == [problem]
     assert all(found[0][:4]), "only the stack may be empty"
+
+
+def findings(**facts):
+    return [f for check in CHECKS for f in check(facts_of(now_ms=60_000, **facts))]
+
+
+def test_a_group_has_a_leader_if_any_name_server_lists_one():
+    partial = info(FOLLOWER, first_id=2)
+    infos = {"n1": partial, "n2": info(LEADER, FOLLOWER), "n3": partial}
+
+    found = findings(**WHOLE | {"infos": infos})
+
+    assert [f.problem for f in found] == [
+        f"the name server {name} does not know all brokers" for name in ("n1", "n3")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("status", "problem", "advises_bootstrap"),
+    [
+        (
+            N1 | {"dLegerRole": "FOLLOWER", LEADER_KEY: LEADER},
+            "no name server lists the leader of g",
+            False,
+        ),
+        (LOCKED, "it is not known whether the group g has a leader", False),
+        (GONE, "it is not known whether the group g has a leader", False),
+        (N1 | {"dLegerRole": "CANDIDATE"}, "the group g has no leader", True),
+    ],
+)
+def test_only_its_nodes_can_say_that_a_group_has_no_leader(status, problem, advises_bootstrap):
+    found = findings(infos={"n1": info(FOLLOWER, first_id=2)}, statuses={FOLLOWER: status})
+
+    assert [f.problem for f in found if "leader" in f.problem] == [problem]
+    assert any("--bootstrap" in f.repair for f in found) == advises_bootstrap
+
+
+async def test_a_cluster_takes_no_messages_once_every_group_is_drained(groups, name_server):
+    async def run(line):
+        return await mqadmin(*line.split(), "-n", name_server)
+
+    await run(f"updateTopic -c {CLUSTER} -t T")
+    await run(f"wipeWritePerm -b {GROUP}")
+    assert (await run("doctor -t T")).lines[0] == "No problem found."
+
+    await run(f"wipeWritePerm -b {SECOND}")
+    result = await run("doctor")
+
+    assert (result.code, result.lines[0]) == (1, f"1. the cluster {CLUSTER} takes no messages")
 
 
 async def test_a_dead_node_is_named_at_once(tmp_path):

@@ -10,6 +10,7 @@ import pytest
 
 from ledgermq import __version__
 from ledgermq.admin import mqadmin as module
+from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import response
 from tests.support import free_ports
@@ -256,22 +257,32 @@ async def test_watch_repeats_a_table_until_it_is_interrupted(name_server, broker
         assert await process.wait() == 0
 
 
-@pytest.mark.parametrize(("typed", "codes"), [("n", []), ("y", [Code.DELETE_TOPIC_IN_BROKER])])
-async def test_deleting_asks_on_a_terminal(name_server, broker, typed, codes):
+@pytest.mark.parametrize(
+    ("typed", "codes"), [("n", []), ("Ctrl-C", []), ("y", [Code.DELETE_TOPIC_IN_BROKER])]
+)
+async def test_deleting_asks_on_a_terminal_after_the_preview(name_server, broker, typed, codes):
+    queue = MessageQueue(topic="T", broker_name="RaftNode00", queue_id=0)
+    stats = TopicStatsTable(offset_table={queue: TopicOffset(max_offset=1200)})
+    broker.answers[Code.GET_TOPIC_STATS_INFO] = lambda _: response(0, body=stats.encode())
     broker.answers[Code.DELETE_TOPIC_IN_BROKER] = lambda _: response(0)
     operator, terminal = os.openpty()
-    os.write(operator, f"{typed}\n".encode())
     command = [sys.executable, "-m", "ledgermq.admin.mqadmin", "deleteTopic", "-t", "T"]
     process = await asyncio.create_subprocess_exec(
         *command, "-c", CLUSTER, "-n", name_server, stdin=terminal, stderr=subprocess.PIPE
     )
 
-    _, err = await asyncio.wait_for(process.communicate(), 30)
+    before = (await process.stderr.readuntil(b" [y/N]")).removesuffix(b" [y/N]")
+    if typed == "Ctrl-C":
+        process.send_signal(signal.SIGINT)
+    else:
+        os.write(operator, f"{typed}\n".encode())
+    await asyncio.wait_for(process.communicate(), 30)
 
     os.close(operator)
     os.close(terminal)
-    assert b"Delete the topics T of the cluster RaftCluster with their messages? [y/N]" in err
-    assert [c.code for c in broker.asked if "CONFIG" not in Code(c.code).name] == codes
+    assert b"this deletes 1,200 stored messages of T" in before
+    assert before.endswith(b"Delete the topics T of the cluster RaftCluster with their messages?")
+    assert [c.code for c in broker.asked if "DELETE" in Code(c.code).name] == codes
     assert process.returncode == (0 if codes else 1)
 
 

@@ -74,7 +74,7 @@ async def test_a_route_that_lags_behind_the_brokers_causes_no_warning(
     monkeypatch.setattr(Session, "route", AsyncMock(return_value=table.route("T")))
     assert WARNING in (await mqadmin("updateTopic", *where, "-w", "8")).err
     deleted = await mqadmin("deleteTopic", *where)
-    assert (deleted.code, deleted.err) == (0, "")
+    assert (deleted.code, deleted.err) == (0, "mqadmin: this deletes 1 stored message of T\n")
 
 
 async def test_permission_changes_at_the_groups_that_have_the_topic(

@@ -270,6 +270,25 @@ async def test_each_documented_right_is_needed(site, monkeypatch, task: str, rig
         await attempt(site, monkeypatch, task, [other for other in ROWS[task] if other != right])
 
 
+@pytest.mark.parametrize(
+    ("task", "line"),
+    [
+        ("reset offsets", "skipAccumulatedMessage -g {g} -t {t}"),
+        ("delete a topic", "deleteTopic -c {c} -t {t}"),
+        ("delete a consumer group", "deleteSubGroup -c {c} -g {g} -r true"),
+    ],
+)
+async def test_a_preview_without_rights_stops_no_command(site, monkeypatch, task, line) -> None:
+    trial = Trial(*site, monkeypatch)
+    await trial.set_up(ROWS[task], with_dead_letter=False)
+    words = line.format(t=trial.topic, g=trial.group, c=CLUSTER).split()
+
+    result = await run_command(cli, *words, "-n", trial.name_server)
+
+    assert result.code == 0, result.err
+    assert re.search("unread messages is not known: .*It needs .*Get", result.err)
+
+
 async def test_drain_uses_the_keys_of_its_consumer(site, monkeypatch) -> None:
     trial = Trial(*site, monkeypatch)
     await trial.set_up([], with_dead_letter=False)

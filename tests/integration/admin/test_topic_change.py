@@ -244,7 +244,8 @@ async def test_delete_topic_at_every_leader_and_name_server(name_server, broker,
 
     result = await mqadmin("deleteTopic", "-n", name_server, "-c", CLUSTER, "-t", " T ")
 
-    assert (result.code, result.err) == (0, "")
+    assert result.code == 0
+    assert "is not known" in result.err, "these brokers do not serve the preview"
     assert result.lines == [
         f"delete topic [T] from cluster [{CLUSTER}] success.",
         "delete topic [T] from NameServer success.",
