@@ -17,7 +17,7 @@ from ledgermq.remoting.bodies.replication import (
     ReplicationInfo,
     SlaveConnection,
 )
-from ledgermq.remoting.bodies.route import PEER_SECRET
+from ledgermq.remoting.bodies.route import MISSING_COPIES, PEER_SECRET
 from ledgermq.remoting.connection import Sign
 
 from .master import SlaveServer
@@ -94,9 +94,15 @@ class Replication(BrokerService):
 
     @override
     def status(self) -> dict[str, str]:
-        """What slaves must know before they connect, for the broker's runtime information."""
+        """What slaves must know before they connect, and whether a master lacks them."""
         mode = "enforcing" if self._security.demands_secret else "permissive"
-        return {PEER_SECRET: mode} if self._security.secret else {}
+        found = {PEER_SECRET: mode} if self._security.secret else {}
+        if self.server and self._engine.copies.are_missing(self._engine.dispatched_pos):
+            found[MISSING_COPIES] = (
+                f"too few slaves follow the SYNC_MASTER {self._config.broker_name}, so sends get"
+                " SLAVE_NOT_AVAILABLE, and acknowledgements and commits fail"
+            )
+        return found
 
     def info(self) -> ReplicationInfo:
         """The slaves that are connected or, at a slave, its master."""

@@ -197,7 +197,7 @@ def _add_certificates(figures: Figures, certificates: list[Certificate]) -> None
 def open_to_all(port: int) -> str:
     """Return a warning for a server with accounts: its metrics need no account."""
     return (
-        f"aclEnable=true does not protect port {port} (metricsPromExporterPort): any host that"
+        f"accounts do not protect port {port} (metricsPromExporterPort): any host that"
         " reaches it can read metrics, with topic and group names. Let only Prometheus reach it"
     )
 

@@ -232,6 +232,23 @@ def test_only_its_nodes_can_say_that_a_group_has_no_leader(status, problem, advi
     assert any("--bootstrap" in f.repair for f in found) == advises_bootstrap
 
 
+def test_a_listed_leader_that_is_silent_and_has_no_follower_does_not_count():
+    statuses = {LEADER: GONE, FOLLOWER: N1 | {"dLegerRole": "CANDIDATE"}}
+
+    found = findings(**WHOLE | {"statuses": statuses})
+
+    assert "the group g has no leader" in [f.problem for f in found]
+
+
+async def test_followers_get_time_to_notice_that_their_leader_is_silent(monkeypatch):
+    follower = N1 | {"dLegerRole": "FOLLOWER", LEADER_KEY: LEADER}
+    looks = [facts_of(**WHOLE | {"statuses": {LEADER: GONE, FOLLOWER: follower}}), facts_of()]
+    monkeypatch.setattr(command, "_examine", AsyncMock(side_effect=looks))
+    monkeypatch.setattr(command, "_REGISTRATION_S", 0)
+
+    assert await command._examine_settled(None, None, "") is looks[1]
+
+
 async def test_a_cluster_takes_no_messages_once_every_group_is_drained(groups, name_server):
     async def run(line):
         return await mqadmin(*line.split(), "-n", name_server)

@@ -8,6 +8,7 @@ import pytest
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.routing.failure import Step, classify_outcome
+from ledgermq.remoting.bodies.route import MISSING_COPIES, KVTable
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.transaction import WAS_COMMITTED
@@ -70,6 +71,19 @@ EACH_REQUEST = pytest.mark.parametrize(
 def freeze_slave(broker: StandaloneBroker) -> None:
     """Connect a slave that has the whole log, and copies no more."""
     broker.master.copies.has("slave", broker.master.dispatched_pos)
+
+
+async def test_the_status_tells_doctor_that_the_slave_is_lost(tmp_path: Path) -> None:
+    async def missing() -> str:
+        reply = await broker.ask(request(RequestCode.GET_BROKER_RUNTIME_INFO))
+        return KVTable.decode(reply.body).table.get(MISSING_COPIES, "")
+
+    async with StandaloneBroker(tmp_path, **SYNC_MASTER) as broker:
+        assert not await missing(), "sends succeed before the first slave has connected"
+        freeze_slave(broker)
+        assert not await missing()
+        broker.master.copies.lost("slave")
+        assert "SLAVE_NOT_AVAILABLE" in await missing()
 
 
 @EACH_REQUEST

@@ -35,11 +35,18 @@ CERTIFICATES = "tls.server.mode=enforcing\ntls.server.need.client.auth=require\n
 )
 def test_ports_that_accounts_do_not_protect(tmp_path: Path, text: str, ports: list[str]) -> None:
     warnings = read_standalone(tmp_path, f"aclEnable=true\n{text}").warnings
-    assert [w for w in warnings if "does not protect" in w] == warnings
+    assert [w for w in warnings if "not protect" in w] == warnings
     assert [w.partition("not protect port ")[2].partition(":")[0] for w in warnings] == ports
     assert not read_standalone(tmp_path, text).warnings, (
         "everything is open then, and the start says so"
     )
+
+
+def test_the_warning_about_metrics_names_no_key_that_the_file_lacks(tmp_path: Path) -> None:
+    inner = 'innerClientAuthenticationCredentials={"accessKey":"a","secretKey":"b"}'
+    text = f"authenticationEnabled=true\n{inner}\nmetricsExporterType=PROM\n"
+    [warning] = [w for w in read_standalone(tmp_path, text).warnings if "5557" in w]
+    assert "aclEnable" not in warning
 
 
 def test_the_port_of_a_groups_nodes(tmp_path: Path) -> None:
