@@ -47,7 +47,7 @@ class Nemesis:
             With it, each fault for the program comes once before the first of the others.
         lacks: whether a kind of fault has missed a situation. Unless the number of faults is
             given, that kind then comes again before the first of the others.
-        kills_leader: kill the leader once, right after the first fault for the program. The
+        kills_leader: kill the leader once, after at most two faults for the program. The
             random order alone may not reach that fault before the program ends.
         halt: set it to repair the present fault and inject no more.
     """
@@ -142,11 +142,16 @@ class Nemesis:
     ) -> None:
         """Inject each fault for the program; one that lacks a situation follows the main ones."""
         unused = self._for_program.copy()
-        while unused and goes_on() and (kind := self._bring_for_program(unused, tell)):
-            unused.remove(kind)
+        while unused and goes_on():
+            # The leader dies before any worker: its redeliveries could hide what that one loses.
+            due = [k for k in unused if k.name in DUPLICATES or not self._must_kill_leader]
+            if kind := self._bring_for_program(due, tell):
+                unused.remove(kind)
+                if may_repeat and self._turn(kind) < _MOST_TURNS and self._lacks(kind.name):
+                    unused.insert(sum(each.name in MAIN_FAULTS for each in unused), kind)
+            elif not self._must_kill_leader:
+                return
             self._kill_leader_once(tell)
-            if may_repeat and self._turn(kind) < _MOST_TURNS and self._lacks(kind.name):
-                unused.insert(sum(each.name in MAIN_FAULTS for each in unused), kind)
 
     def _kill_leader_once(self, tell: Callable[[int, str], None]) -> None:
         if self._must_kill_leader and not self.halt.is_set():
