@@ -74,10 +74,11 @@ def init(
     try:
         authority = _authority(folder, is_new=before is None)
         with interrupts_held():
-            _write(folder, plan, authority)
-            profiles = _write_profiles(folder, plan, before)
+            profiles = _write(folder, plan, before, authority)
     except OSError as e:
-        raise TrialError(f"Cannot write in {folder}: {e.strerror}.") from e
+        raise TrialError(
+            f"Cannot write in {folder}: {e.strerror}. Correct that, and repeat this command."
+        ) from e
     click.echo(
         f"Wrote {folder}. The certificates are valid until {authority.certificates_end:%Y-%m-%d}."
         " Keep this folder private, and back it up: it has the CA's key and the passwords."
@@ -165,20 +166,41 @@ def _authority(folder: Path, *, is_new: bool) -> "Authority":
         ) from e
 
 
-def _write(folder: Path, plan: Plan, authority: "Authority") -> None:
+def _write(folder: Path, plan: Plan, before: Plan | None, authority: "Authority") -> list[str]:
+    """Write the folder; return the profiles with new addresses.
+
+    The plan comes last, so the repetition of a failed command does and prints the same.
+    """
     folder.mkdir(0o700, parents=True, exist_ok=True)
     folder.chmod(0o700)
+    try:
+        _write_bundles(folder, plan, authority)
+        profiles = _write_profiles(folder, plan, before)
+        write_durably(folder / _PLAN_FILE, msgspec.json.format(msgspec.json.encode(plan)) + b"\n")
+    except OSError:
+        if before is None:
+            for name in (_CA_KEY_FILE, CA_FILE, _PROFILE_FILE, _PLAN_FILE):
+                (folder / name).unlink(missing_ok=True)
+            _remove_bundles(folder, plan.machines)
+        raise
+    _remove_bundles(folder, plan.former)
+    return profiles
+
+
+def _write_bundles(folder: Path, plan: Plan, authority: "Authority") -> None:
     if not (folder / _CA_KEY_FILE).exists():
         write_durably(folder / _CA_KEY_FILE, authority.private_pem)
     if not (folder / CA_FILE).exists():
         write_durably(folder / CA_FILE, authority.public_pem, 0o644)
-    write_durably(folder / _PLAN_FILE, msgspec.json.format(msgspec.json.encode(plan)) + b"\n")
     for machine in plan.machines:
         files = {name: text.encode() for name, text in confs(plan, machine).items()}
         files[CA_FILE] = authority.public_pem
         files[SERVER_FILE] = authority.issue(machine.node, plan.certified_hosts(machine))
         write_durably(_bundle(folder, machine), pack(files))
-    for machine in plan.former:
+
+
+def _remove_bundles(folder: Path, machines: Sequence[Machine]) -> None:
+    for machine in machines:
         _bundle(folder, machine).unlink(missing_ok=True)
 
 
@@ -189,12 +211,14 @@ def _bundle(folder: Path, machine: Machine) -> Path:
 def _write_profiles(folder: Path, plan: Plan, before: Plan | None) -> list[str]:
     """Write the operator's profile, and new addresses into the others; return the changed ones."""
     addresses = {profile.NAME_SERVERS: plan.name_servers, profile.ENDPOINTS: plan.endpoints}
-    changed = []
+    changed, has_moved = [], before and before.name_servers != plan.name_servers
     for path in sorted(folder.glob("*.profile")) if before else ():
         with suppress(CallerError):
             found = profile.read_profile(path)
             values = {**found.values, **addresses}
-            if before and found.name_servers == before.name_servers and values != found.values:
+            # After a failed command, some have the new name servers already.
+            is_own = before and found.name_servers in {before.name_servers, plan.name_servers}
+            if is_own and (values != found.values or has_moved):
                 profile.Profile(found.path, values).write()
                 changed.append(path.name)
     if not (path := folder.absolute() / _PROFILE_FILE).exists():

@@ -1,5 +1,6 @@
 """`ledgermq init`, and `ledgermq join` in a temporary folder with recorded commands."""
 
+import errno
 import os
 import pwd
 import re
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from ledgermq.base import flush
 from ledgermq.client.profile import read_profile
 from ledgermq.local import cli
 from ledgermq.local.setup import join, service
@@ -153,6 +155,28 @@ def test_a_damaged_folder_gets_no_new_secrets(run, name):
     run("init", "prod", *HOSTS)
     Path("prod", name).write_text("{}")
     assert "Restore it from your backup" in run("init", "prod", code=1)
+
+
+@pytest.mark.parametrize("full_at", ["ca.pem", "n1.bundle", "operator.profile", "cluster.json"])
+def test_init_can_be_repeated_after_a_full_disk(run, monkeypatch, full_at):
+    def twice(*words: str) -> str:
+        with monkeypatch.context() as patch:
+            patch.setattr(flush, "replace_durably", replace_or_fail)
+            assert "No space left on device. Correct" in run("init", "prod", *words, code=1)
+        return run("init", "prod", *words)
+
+    def replace_or_fail(source: Path, target: Path) -> None:
+        if target.name == full_at:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        source.replace(target)
+
+    assert "1. Install ledgermq on each machine" in twice(*HOSTS)
+    handshake("n0", HOSTS[0])
+    full_at = full_at.replace("ca.pem", "n3.bundle")
+    said = twice(*HOSTS[:2], "new")
+    assert "replacePeer -b RaftNode00 -i n2 -p n3-new:20911" in said
+    assert "copy them again: operator.profile" in said
+    assert read_profile(Path("prod/operator.profile")).name_servers.endswith(";new:9876")
 
 
 class Machine:
