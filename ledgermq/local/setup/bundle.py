@@ -13,7 +13,7 @@ from typing import Final
 from ledgermq.base.config.properties import decode, parse_all
 from ledgermq.base.errors import why_unreadable
 from ledgermq.base.net.addresses import is_ip, split_address
-from ledgermq.local.errors import WrongArgumentError
+from ledgermq.local.errors import TrialError, WrongArgumentError
 
 from .confs import ADDRESS_COMMAND, BROKER_CONF, CA_FILE, NAMESRV_CONF, PROXY_CONF, SERVER_FILE
 
@@ -70,6 +70,7 @@ def unpack(path: Path) -> dict[str, bytes]:
 
     Raises:
         WrongArgumentError: it cannot be read, or is not a complete bundle.
+        TrialError: there is no room for a temporary file.
     """
     try:
         with path.open("rb") as file:
@@ -87,6 +88,11 @@ def unpack(path: Path) -> dict[str, bytes]:
         raise WrongArgumentError(
             f"{path} is not a bundle: {problem}. Copy a file such as n0.bundle from the folder of"
             " `ledgermq init`."
+        ) from e
+    except OSError as e:
+        raise TrialError(
+            f"Cannot write a temporary file to check {path}: {e.strerror}. If the disk is full,"
+            " free some room, or set TMPDIR to another folder."
         ) from e
     return files
 

@@ -52,7 +52,9 @@ def join(bundle: Path) -> None:
             return
         _install_units(broker)
     except OSError as e:
-        raise TrialError(f"Cannot install {e.filename or bundle}: {e.strerror}.") from e
+        raise TrialError(
+            f"Cannot install {e.filename or bundle}: {e.strerror}. Correct that, and join again."
+        ) from e
     _start()
     _tell_state(broker)
     click.echo(f"{bundle} has passwords and a key, and is no longer needed here. Remove it.")
@@ -108,17 +110,24 @@ def _install(files: Mapping[str, bytes], user: pwd.struct_passwd, installation: 
     for name in CONFS:
         _make_folder(STATE / Path(name).stem, 0o750, owner)
     if not _has_ca(files):
-        write_durably(ETC / CA_FILE, files[CA_FILE], 0o644, owner)
-    write_durably(ETC / SERVER_FILE, files[SERVER_FILE], 0o600, owner)
+        _write(ETC / CA_FILE, files[CA_FILE], 0o644, owner)
+    _write(ETC / SERVER_FILE, files[SERVER_FILE], 0o600, owner)
     click.echo(f"Installed the certificate {ETC / SERVER_FILE}.")
     for name in CONFS:
         if not (path := ETC / name).exists():
-            write_durably(path, files[name], 0o600, owner)
+            _write(path, files[name], 0o600, owner)
             click.echo(f"Installed {path}.")
             continue
         kept, wanted = values_in(path.read_bytes()), values_in(files[name])
         keys = ", ".join(key for key, value in wanted.items() if kept.get(key) != value)
         click.echo(printable(f"Kept {path}{keys and f'; the bundle has other values for {keys}'}."))
+
+
+def _write(path: Path, data: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
+    try:
+        write_durably(path, data, mode, owner)
+    except OSError as e:  # It names no file, or a temporary one.
+        raise OSError(e.errno, e.strerror, str(path)) from e
 
 
 def _make_folder(path: Path, mode: int, owner: tuple[int, int] | None = None) -> None:
@@ -169,7 +178,7 @@ def _install_units(broker: BrokerConf) -> None:
     for path, text in service.unit_files(broker.floating_ip).items():
         if not os.path.lexists(path):
             _make_folder(path.parent, 0o755)
-            write_durably(path, text, 0o644)
+            _write(path, text, 0o644)
         elif path.read_bytes() != text:
             click.echo(f"Kept {path}, which differs from that of this version.")
     service.require(["systemctl", "daemon-reload"])

@@ -5,6 +5,7 @@ import os
 import pwd
 import re
 import ssl
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -256,6 +257,21 @@ def test_join_refuses_what_is_no_whole_bundle(run, machine):
         Path("wrong").write_bytes(data)
         assert "wrong is not a bundle" in run("join", "wrong", code=2)
     assert not machine.etc.exists()
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "place"),
+    [(tempfile, "NamedTemporaryFile", "a temporary file"), (flush, "flush_to_disk", "etc/ca.pem")],
+)
+def test_join_names_the_full_disk_and_can_be_repeated(run, machine, module, name, place):
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, name, fail)
+        assert re.search(f"{place}.*: No space left", run("join", "prod/n0.bundle", code=1))
+    run("join", "prod/n0.bundle")
+    assert machine.files() == files("n0")
 
 
 def test_a_failed_check_starts_nothing(run, machine):
