@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.remoting.bodies.route import ClusterInfo, KVTable
+from ledgermq.remoting.bodies.route import ClusterInfo, KVTable, TopicRouteData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.broker import ChooseSideRequest
 from ledgermq.remoting.headers.namesrv import (
@@ -13,8 +13,10 @@ from ledgermq.remoting.headers.namesrv import (
     KVConfigRequest,
     KVNamespaceRequest,
     PutKVConfigRequest,
+    RouteRequest,
     WipeWritePermResponse,
 )
+from ledgermq.remoting.names import PERM_WRITE, SELF_TEST_TOPIC
 
 from .brokers import properties
 from .session import Session
@@ -41,6 +43,18 @@ async def name_server_configs(session: Session) -> tuple[dict[str, dict[str, str
 async def cluster_info_at(session: Session, address: str) -> ClusterInfo:
     """Return the brokers of one name server, which need not be among those of the session."""
     return await session.read(address, RequestCode.GET_BROKER_CLUSTER_INFO, ClusterInfo)
+
+
+async def drained_at(session: Session, address: str) -> set[str]:
+    """Return the broker groups that one name server keeps producers from, as far as it tells."""
+    header = RouteRequest(topic=SELF_TEST_TOPIC, accept_standard_json_only=True)  # of every broker
+    try:
+        route = await session.read(
+            address, RequestCode.GET_ROUTEINFO_BY_TOPIC, TopicRouteData, header
+        )
+    except LedgerMQError:
+        return set()
+    return {one.broker_name for one in route.queue_datas if not one.perm & PERM_WRITE}
 
 
 async def security_status(session: Session, address: str) -> dict[str, str]:

@@ -1,5 +1,6 @@
 """`mqadmin doctor`: each finding, provoked by what servers answer."""
 
+import shlex
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -261,6 +262,21 @@ async def test_a_cluster_takes_no_messages_once_every_group_is_drained(groups, n
     result = await run("doctor")
 
     assert (result.code, result.lines[0]) == (1, f"1. the cluster {CLUSTER} takes no messages")
+
+
+async def test_one_closed_name_server_is_found_and_the_repair_reaches_it(tmp_path):
+    async with Brokers(tmp_path, nodes=1, name_servers=2) as group:
+        name = (await group.leader()).config.broker_name
+        first, second = (f"127.0.0.1:{server.port}" for server in group.name_servers)
+        await until(lambda: all(one.server.table.route("TBW102") for one in group.name_servers))
+        doctor = "doctor", "--json", "-n", f"{first};{second}"
+        await mqadmin("wipeWritePerm", "-b", name, "-n", second)
+
+        [finding] = (await mqadmin(*doctor)).json
+        assert finding["problem"].endswith(f"takes no messages from the clients of {second}")
+
+        await mqadmin(*shlex.split(finding["repair"].partition(", or")[0])[1:])
+        assert (await mqadmin(*doctor)).json == []
 
 
 async def test_a_dead_node_is_named_at_once(tmp_path):
