@@ -4,7 +4,7 @@ Pop notes record the pops and acks of these messages in the log.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from heapq import nsmallest
 from itertools import chain, count, takewhile
 from operator import attrgetter
@@ -51,6 +51,15 @@ class Terms(msgspec.Struct, array_like=True, frozen=True, gc=False):
     state: State
     max_retries: int | None = None
     error: str = ""
+
+
+class Failed(NamedTuple):
+    """Messages of an unordered pop whose handlers have failed; `delay_ms` None: dead letters."""
+
+    handle: Handle
+    offsets: Sequence[int]
+    delay_ms: int | None
+    error: str
 
 
 class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):

@@ -10,7 +10,9 @@ from typing import Final, NamedTuple
 
 from ledgermq.remoting.headers.pop import FREE_EXPIRIES
 
+# Of an error that stays with a lease, and of one that goes to a dead letter at once.
 _MAX_ERROR_BYTES: Final = 200
+_MAX_FINAL_ERROR_BYTES: Final = 1200
 
 
 class Report(Enum):
@@ -110,7 +112,8 @@ class History(NamedTuple):
         return self.error
 
 
-def error_line(text: str | None) -> str:
+def error_line(text: str | None, *, is_final: bool = False) -> str:
     """Shorten a consumer's error, and drop control characters, two of which separate properties."""
-    line = "".join(filter(str.isprintable, (text or "")[:_MAX_ERROR_BYTES]))
-    return line.encode()[:_MAX_ERROR_BYTES].decode(errors="ignore")
+    max_bytes = _MAX_FINAL_ERROR_BYTES if is_final else _MAX_ERROR_BYTES
+    line = "".join(filter(str.isprintable, (text or "")[:max_bytes]))
+    return line.encode()[:max_bytes].decode(errors="ignore")

@@ -11,7 +11,7 @@ from typing import Final
 
 from ledgermq.broker.filter.sql import Filter
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.broker.log.stored_message import count_failure
+from ledgermq.broker.log.stored_message import count_failure, unpack_messages
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, retry_limit
@@ -30,6 +30,7 @@ from .invisible import Popped
 from .lease_states import History
 
 _PRIORITY: Final = PRIORITY.encode()
+_EXPIRIES: Final = PropertyName.EXPIRIES.encode()
 
 
 def to_retry(
@@ -63,6 +64,12 @@ def to_retry(
         count_failure(message)
     message.prepared_transaction_offset = 0
     return message
+
+
+def are_reported_failures(records: bytes) -> bool:
+    """Whether all these copies have failed, and no lease of theirs has expired since then."""
+    copies = (stored.message for stored in unpack_messages(records))
+    return all(copy.reconsume_times and _EXPIRIES not in copy.properties for copy in copies)
 
 
 def retry_level(known: Mapping[str, TopicConfig], copy: OutgoingRecord) -> tuple[int, int]:

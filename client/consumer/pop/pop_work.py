@@ -19,7 +19,7 @@ from ledgermq.remoting.message import MessageExt
 
 from .leases import Leased
 from .pop_inbox import PopInbox
-from .pops import Pops
+from .pops import Failure, Pops
 
 log = get_logger(__name__)
 
@@ -119,10 +119,8 @@ class PopWork(Work[Leased]):
             return
         if error is not None:
             self.rules.log(what, received.message, error, plan)
-        if plan.dead:
-            self._leases.dead_letter(received, summary(error))
-        else:
-            self._leases.retry(received, int(plan.delay_s * 1000), summary(error))
+        delay_ms = None if plan.dead else int(plan.delay_s * 1000)
+        self._leases.fail(received, Failure(delay_ms, summary(error)))
 
     @override
     def describe(self, received: Leased) -> str:

@@ -11,6 +11,7 @@ from .stats import MessageQueue
 PULL_MODE = "PULL"
 POP_MODE = "POP"
 MAX_STUCK_KEYS = 100
+MAX_FAILURES = 256
 
 
 class BatchAck(Body):
@@ -57,6 +58,28 @@ class BatchAckRequest(Body):
 
 class _RawAcks(msgspec.Struct):
     acks: list[msgspec.Raw] = []
+
+
+class BatchFailure(BatchAck):
+    """Messages of one unordered pop whose handlers have failed in the same way.
+
+    Attributes:
+        delay_ms: before their next delivery; None: they become dead letters now.
+    """
+
+    delay_ms: int | None = None
+    error: str = ""
+
+
+class FailuresRequest(Body):
+    """Request 77054, ledgermq; it names at most `MAX_FAILURES` messages.
+
+    Like acks, failures of messages whose invisible time has expired have no effect.
+    """
+
+    always_plain = True
+
+    acks: list[BatchFailure] = []
 
 
 class AssignmentRequest(Body):

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 
+import psutil
 import pytest
 
 from ledgermq import __version__
@@ -13,7 +14,7 @@ from ledgermq.admin import mqadmin as module
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import response
-from tests.support import free_ports
+from tests.support import free_ports, until
 
 from .conftest import CLUSTER, GROUP, mqadmin
 
@@ -273,6 +274,8 @@ async def test_deleting_asks_on_a_terminal_after_the_preview(name_server, broker
 
     before = (await process.stderr.readuntil(b" [y/N]")).removesuffix(b" [y/N]")
     if typed == "Ctrl-C":
+        # Python misses a signal that arrives between the prompt and its read.
+        await until(lambda: psutil.Process(process.pid).status() == psutil.STATUS_SLEEPING)
         process.send_signal(signal.SIGINT)
     else:
         os.write(operator, f"{typed}\n".encode())

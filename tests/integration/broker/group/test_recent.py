@@ -32,7 +32,8 @@ async def test_status_has_peers_terms_and_leaders(tmp_path: Path) -> None:
         status = BrokerStatus(second.replica.node_state())
         assert status.terms == {old_term: 0, status.term: second.log.core.term_first_index}
         elections = Elections()
-        elections.add(status, mono_ms())
+        for app in group.apps.values():
+            elections.add(BrokerStatus(app.replica.node_state()), mono_ms())
         newest = elections.all()[0]
         assert (newest.node, newest.term) == (status.node, status.term)
         assert newest.without_ms is not None
