@@ -19,6 +19,8 @@ _DECIMAL = re.compile(
 # Characters that Java's String.trim removes.
 _JAVA_BLANKS = "".join(map(chr, range(0x21)))
 _INT32, _INT64 = 1 << 31, 1 << 63
+# No longer text is in range, and int() refuses very long ones.
+_MAX_INTEGER_CHARS = 38
 
 COMPARISONS: Mapping[str, Callable[[int, int], bool]] = {
     ">": operator.gt,
@@ -140,7 +142,7 @@ def searched(
     return evaluate
 
 
-def compare(left: Value, right: Value) -> int:
+def compare(left: str | float, right: str | float) -> int:
     """Return 0 when both are equal, a negative number when `left` is smaller, else a positive one.
 
     Values that have no order, such as a boolean and a number, count as smaller.
@@ -149,34 +151,24 @@ def compare(left: Value, right: Value) -> int:
         MistypedValueError: a text does not have the type of the other side.
     """
     if isinstance(left, str):
+        if isinstance(right, str):
+            return (left > right) - (left < right)
         left = _as_type_of(right, left)
     elif isinstance(right, str):
         if isinstance(left, bool):
             raise MistypedValueError
         right = _as_type_of(left, right)
-    if isinstance(left, str) and isinstance(right, str):
-        return (left > right) - (left < right)
-    if isinstance(left, bool) is not isinstance(right, bool):
+    if (type(left) is bool) is not (type(right) is bool) or left < right:
         return -1
-    assert isinstance(left, int | float)
-    assert isinstance(right, int | float)
     # Java's order: NaN is above all other numbers.
-    first, second = (left != left, left), (right != right, right)  # noqa: PLR0124
-    return (first > second) - (first < second)
+    return 1 if left > right else (left != left) - (right != right)  # noqa: PLR0124
 
 
-def _as_type_of(other: Value, text: str) -> Value:
-    if isinstance(other, bool):
-        return text.lower() == "true"
-    if isinstance(other, int):
-        return _integer(text, _INT32 if -_INT32 <= other < _INT32 else _INT64)
-    return _decimal(text) if isinstance(other, float) else text
-
-
-def _integer(text: str, limit: int) -> int:
-    # No longer text is in range, and int() refuses very long ones.
-    if len(text) <= len(str(_INT64)) * 2 and _INTEGER.fullmatch(text):
-        value = int(text)
+def _as_type_of(other: float, text: str) -> float:
+    if type(other) is not int:
+        return text.lower() == "true" if type(other) is bool else _decimal(text)
+    if len(text) <= _MAX_INTEGER_CHARS and (text.isdecimal() or _INTEGER.fullmatch(text)):
+        value, limit = int(text), _INT32 if -_INT32 <= other < _INT32 else _INT64
         if -limit <= value < limit:
             return value
     raise MistypedValueError

@@ -279,7 +279,11 @@ class _Parser:
         if not wanted:
             return op.any_of([self._ordered(left, "<", low), self._ordered(left, ">", high)])
         test = op.all_of([self._ordered(left, ">=", low), self._ordered(left, "<=", high)])
-        if low.is_constant and high.is_constant and op.compare(high.value, low.value) < 0:
+        if (
+            low.value is not None
+            and high.value is not None
+            and op.compare(high.value, low.value) < 0
+        ):
             raise self._error(low.at, "the lower limit is above the upper one")
         return test
 

@@ -24,6 +24,7 @@ from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.support.brokers import LONG_LEASE, Brokers, behind_its_commits
+from tests.support.pops import pop_request
 from tests.support.requests import pull_request, send_request
 from tests.support.standalone import StandaloneBroker
 
@@ -279,6 +280,19 @@ async def test_sql_filter(tmp_path: Path) -> None:
         reply = await group.ask(app, sql("a > 7"))
         assert (reply.code, reply.remark) == (20, "NO_MATCHED_MESSAGE")
         assert reply.ext["nextBeginOffset"] == "8"
+
+
+@pytest.mark.parametrize(("expression", "following"), [("a IN ('3', '99')", 150), ("a < 20", 64)])
+async def test_only_a_sparse_sql_filter_scans_further(tmp_path: Path, expression, following):
+    async with Brokers(tmp_path) as group:
+        app = await with_numbers(group, 150)
+        reply = await group.ask(app, sql(expression))
+        wanted = [3, 99] if following == 150 else range(20)
+        assert [m.body for m in decode_records(reply.body)] == [b"m%d" % n for n in wanted]
+        assert reply.ext["nextBeginOffset"] == str(following)
+        fields = {"exp": expression, "expType": "SQL92", "maxMsgNums": 32, "consumerGroup": "P"}
+        reply = await group.ask(app, pop_request(**fields))
+        assert [m.body for m in decode_records(reply.body)] == [b"m%d" % n for n in wanted]
 
 
 async def test_sql_filter_of_a_broker_without_a_group(tmp_path: Path) -> None:
