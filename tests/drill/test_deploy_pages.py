@@ -1,4 +1,4 @@
-"""The commands of docs/deploy.md and docs/operate.md, typed on hosts with systemd."""
+"""The commands of docs/reference/deploy-by-hand.md and later pages, on hosts with systemd."""
 
 import re
 import shutil
@@ -22,6 +22,7 @@ pytestmark = [
     pytest.mark.skipif(bool(missing()), reason=missing()),
 ]
 
+BY_HAND = "reference/deploy-by-hand.md"
 MQADMIN = "/opt/ledgermq/bin/mqadmin"
 FIRST, SECOND, LOST, NEW = (f"192.168.0.{n}" for n in (11, 12, 13, 14))
 PROMETHEUS = "deploy/prometheus/prometheus.yml"
@@ -77,7 +78,7 @@ def do_what_the_text_says(lan: Lan, next_block: str) -> None:
     """Do what the page has a reader do by other means before that block."""
     if "replacePeer" in next_block:
         lan.host(LOST).power_off()
-        blocks = (block.text for block in blocks_of(ROOT / "docs/deploy.md"))
+        blocks = (block.text for block in blocks_of(ROOT / "docs" / BY_HAND))
         lan.host(NEW).type(next(text for text in blocks if "useradd" in text), "the installation")
     if "restoreStore" in next_block:
         for address in (SECOND, NEW):
@@ -122,7 +123,7 @@ def check_monitoring(host: Host) -> None:
 
 
 def test_from_the_installation_to_a_restored_backup(lan: Lan) -> None:
-    assert any("BODY: Hello group" in text for text in type_page(lan, "deploy.md"))
+    assert any("BODY: Hello group" in text for text in type_page(lan, BY_HAND))
 
     first = lan.host(FIRST)
     check_monitoring(first)
@@ -135,7 +136,8 @@ def test_from_the_installation_to_a_restored_backup(lan: Lan) -> None:
     ready = "until /opt/ledgermq/bin/ledgermq ready; do sleep 1; done"
     assert "mqbroker 127.0.0.1:10911 is ready" in lan.host(leader).type(ready, "back")
 
-    type_page(lan, "operate.md")
+    for page in ("upgrade.md", "membership.md", "backup.md"):
+        type_page(lan, page)
     wait_until(lambda: leader_at(first), 60, "a leader of the restored group")
     assert f"{leader_at(first)}:10911" in first.type(f"{MQADMIN} groupStatus -b RaftNode00", "end")
     assert "BODY: Hello group" in first.type(f"{MQADMIN} consumeMessage -t TopicTest", "end")

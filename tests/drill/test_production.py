@@ -103,8 +103,9 @@ print(*sorted(bodies))
 
 
 def step(word: str) -> str:
-    """The first block of docs/deploy.md that has this text."""
-    return next(b.text for b in blocks_of(ROOT / "docs/deploy.md") if word in b.text)
+    """The first block of docs/deploy.md, or else of docs/membership.md, that has this text."""
+    blocks = [*blocks_of(ROOT / "docs/deploy.md"), *blocks_of(ROOT / "docs/membership.md")]
+    return next(block.text for block in blocks if word in block.text)
 
 
 def type_block(host: Host, text: str, answers: str = "") -> str:

@@ -1,4 +1,4 @@
-"""The blocks of docs/security.md, run in order by a reader who has installed ledgermq."""
+"""The blocks of docs/reference/secure-by-hand.md, run in order by a reader."""
 
 import pytest
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 def test_a_private_authority_and_a_group_that_takes_only_tls(reader: Reader) -> None:
     reader.install()
-    page = ROOT / "docs" / "security.md"
+    page = ROOT / "docs" / "reference" / "secure-by-hand.md"
     printed = "".join(reader.type(block, page.name) for block in blocks_of(page))
     assert "SEND_OK" in printed
     assert "only TLS connections are served here" in printed

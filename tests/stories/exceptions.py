@@ -10,7 +10,7 @@ class Manual(Enum):
     RETRY_ELSEWHERE = "reference/failover.md", "It may then be stored twice."
     KEYS_WAIT = "scale.md", "While a whole broker group is down, sends of its keys time out"
     OUTAGE = "python.md", "During an outage, `send` retries until its `timeout`"
-    KILL_REPEATS = "guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
+    KILL_REPEATS = "reference/guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
     KILLED_WORKER = "python.md", "its queues repeat everything since their committed offsets"
     KILLED_FILTER = "reference/clients.md", "killed member counts for 40 s more, or 135 s with gRPC"
     CLASSIC_STOPS = "clients.md", "at the committed offsets, and repeat all later messages"
@@ -22,7 +22,7 @@ class Manual(Enum):
     NO_RETRIES = "reference/clients.md", "read no retries; these stay in the lag"
     RESIZE = "scale.md", "**new messages can overtake the backlog of their key**"
     SPLIT_KEYS = "reference/keys.md", "`mqadmin doctor` names the topic for an hour"
-    UNORDERED_CUT = "guarantees.md", "keep each key in order for ordered consumers"
+    UNORDERED_CUT = "reference/guarantees.md", "keep each key in order for ordered consumers"
 
 
 class Refusal(NamedTuple):

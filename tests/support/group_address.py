@@ -30,7 +30,7 @@ def group_on(hosts: Hosts, folder: Path, conf: dict[str, str]) -> Cluster:
 
 
 def floating_ip_keys() -> dict[str, str]:
-    """Return the broker keys of docs/deploy.md for a floating IP."""
+    """Return the broker keys of docs/reference/deploy-by-hand.md for a floating IP."""
     return {
         "groupAddress": f"{FLOATING_IP}:{PORT}",
         "groupAddressCommand": shlex.join([*MQADDRESS, "ip", FLOATING_IP]),
@@ -54,7 +54,7 @@ def holders(hosts: Hosts, ip: str = FLOATING_IP) -> list[str]:
 
 @contextmanager
 def haproxy(hosts: Hosts, folder: Path) -> Iterator[dict[str, str]]:
-    """Run the shipped file on the host `balancer`; yield the broker keys of docs/deploy.md."""
+    """Run the shipped file on the host `balancer`; yield the broker keys for it."""
     if not shutil.which("haproxy"):
         pytest.skip("needs haproxy")
     text = (ROOT / "deploy/haproxy.cfg").read_text()
