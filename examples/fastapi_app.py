@@ -44,9 +44,7 @@ async def reserve(message: MessageExt) -> None:
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, Producer]]:
     """Keep one producer and one consumer open for as long as the server process runs."""
     producer = Producer("shop", serializer=Order.model_dump_json)
-    consumer = SimpleConsumer(
-        "stock", "Orders", start="earliest", deserializer=Order.model_validate_json
-    )
+    consumer = SimpleConsumer("stock", "Orders", deserializer=Order.model_validate_json)
     async with producer, consumer, asyncio.TaskGroup() as tasks:
         # `run`, not `serve`: the web server handles the signals.
         tasks.create_task(consumer.run(reserve))

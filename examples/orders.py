@@ -118,7 +118,7 @@ async def worker() -> None:
     """Book events until SIGTERM. It also answers transaction checks, because `load` ends."""
     topics = {"Orders": "*", "Refunds": "*"}
     async with TransactionProducer("till", check=is_recorded):
-        await Consumer("books", topics, start="earliest", ordered=BUG != "no-key").serve(book)
+        await Consumer("books", topics, ordered=BUG != "no-key").serve(book)
 
 
 def check() -> int:

@@ -71,7 +71,7 @@ async def run(handler: str, count: int) -> int:
     account = Account()
     async with Admin() as admin:
         await persist(partial(admin.create_topic, "Payments", queues=4))
-        consumer = Consumer("billing", "Payments", start="earliest", deserializer=json.loads)
+        consumer = Consumer("billing", "Payments", deserializer=json.loads)
         await persist(consumer.start)
         async with consumer, asyncio.TaskGroup() as tasks:
             booking = tasks.create_task(consumer.run(getattr(account, handler)))

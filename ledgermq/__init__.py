@@ -7,7 +7,7 @@ Send, and receive in a loop:
     async with Producer("shop") as producer:
         await producer.send("Orders", "order 1")
 
-    async with Consumer("stock", "Orders", start="earliest") as consumer:
+    async with Consumer("stock", "Orders") as consumer:
         async for message in consumer:
             print(message.body)
 

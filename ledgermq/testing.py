@@ -427,7 +427,7 @@ def drain(
     """Run a handler until its consumer group has no lag; close the consumer, and return its stats.
 
     Example:
-        stats = drain(sync.SimpleConsumer("stock", "Orders", start="earliest"), handle)
+        stats = drain(sync.SimpleConsumer("stock", "Orders"), handle)
         assert (stats.acknowledged, stats.dead_lettered) == (1, 0)
 
     Await the call if the consumer is one of asyncio. Retries count as lag. Dead letters, delayed

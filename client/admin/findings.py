@@ -42,10 +42,10 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     Kind.SKIPPED_MESSAGES: (
         "has skipped messages of {topic} that one of its members wanted",
         "Its members had different filters within the last hour, as in a deploy",
-        "To let members wait for all filters without a limit: mqadmin updateSubGroup -c CLUSTER"
-        " -g {group} --attributes +filter.conflict=wait. To get the messages, run this once all"
-        " members have the new filter; it also repeats all later messages of {topic}: mqadmin"
-        " resetOffsetByTime -g {group} -t {topic} -f false -s {since_ms}",
+        "Finish each deploy within ten minutes, and give different programs different groups. To"
+        " get the messages, run this once all members have the new filter; it also repeats all"
+        " later messages of {topic}: mqadmin resetOffsetByTime -g {group} -t {topic} -f false -s"
+        " {since_ms}",
     ),
     Kind.FILTER_WAIT: (
         "waits in {topic} for a member with another filter",
@@ -186,9 +186,9 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     Kind.REMOVED_MESSAGES: (
         "has lost unread messages of {topic}",
         "Within the last hour, their retention time has ended, or a broker's disk has needed room",
-        "Send them again. To prevent this, enlarge the disk, keep messages longer, or set the"
-        " topic's keep.unread.for. This finding ends after an hour, or when you reset the group's"
-        " offsets: mqadmin help resetOffsetByTime",
+        "Send them again. To prevent this, enlarge the disk, or keep messages longer. This finding"
+        " ends after an hour, or when you reset the group's offsets: mqadmin help"
+        " resetOffsetByTime",
     ),
     Kind.REMOVED_WHILE_IDLE: (
         "keeps losing messages of {topic}, which it does not read",

@@ -36,7 +36,6 @@ x-broker: &broker
       groupAddress=${HOST_IP:-127.0.0.1}:10917
       groupAddressSocketDir=/home/rocketmq/run
       groupAddressSocketExternal=true
-      flushDiskType=SYNC_FLUSH
       diskSpaceEnoughFreeBytes=6442450944
       enableDLegerCommitLog=true
       dLegerGroup=RaftNode00

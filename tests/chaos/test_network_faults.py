@@ -18,7 +18,7 @@ def test_orders_survive_a_partition(ledgermq_chaos_cluster):
             producer.send("Orders", "order 2")
             assert cluster.leader() != old_leader
     bodies = set()
-    consumer = sync.SimpleConsumer("stock", "Orders", start="earliest")
+    consumer = sync.SimpleConsumer("stock", "Orders")
     testing.drain(consumer, lambda message: bodies.add(message.body))
     assert bodies == {b"order 1", b"order 2"}
 

@@ -29,6 +29,7 @@ SEQUENCES = {
     "stock.py": r".*",
     "mail.py": r".*",
     "billing.py": r"order \d",
+    "invoices.py": r"order \d",
     "shipping.py": r"^shipped",
     "decide.py": r"order 3",
     "checkout.py": r"^check",

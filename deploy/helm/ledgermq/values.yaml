@@ -35,9 +35,8 @@ broker:
     size: 20Gi
     # Default: the cluster's default StorageClass.
     className: ""
-  # Keys of docs/config.md.
-  settings:
-    flushDiskType: SYNC_FLUSH
+  # Keys of docs/config.md, such as {fileReservedTime: 168}.
+  settings: {}
   # Keys whose values are in Secrets, such as {objectStoreSecretKey: {name: archive, key: secretKey}}.
   secretSettings: {}
   # For a cloud role, with which the brokers reach the archive's bucket.

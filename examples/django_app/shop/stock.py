@@ -50,6 +50,4 @@ handler = BatchHandler(reserve_all, max_size=20)
 
 def new_consumer() -> sync.SimpleConsumer:
     """Return a consumer; each of its threads has a database connection of its own."""
-    return sync.SimpleConsumer(
-        "stock", "Orders", start="earliest", concurrency=4, hooks=[OpenTelemetry()]
-    )
+    return sync.SimpleConsumer("stock", "Orders", concurrency=4, hooks=[OpenTelemetry()])

@@ -40,7 +40,6 @@ def confs(plan: Plan, machine: Machine) -> dict[str, str]:
         f"brokerIP1={machine.host}",
         name_servers,
         f"storePathRootDir={STATE}/broker/store",
-        "flushDiskType=SYNC_FLUSH",
         "enableDLegerCommitLog=true",
         f"dLegerGroup={GROUP}",
         f"dLegerPeers={';'.join(sorted(set(peers)))}",

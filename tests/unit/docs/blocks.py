@@ -38,6 +38,15 @@ def console_block(page: Path, word: str) -> str:
     return str(found)
 
 
+def with_difference(page: Path, program: str) -> str:
+    """A program after the change that the page's only `diff` block shows."""
+    [diff] = [text for kind, text in _ANY_BLOCK.findall(page.read_text("utf-8")) if kind == "diff"]
+    lines = diff.splitlines(keepends=True)
+    old, new = ("".join(line[1:] for line in lines if line[0] != other) for other in "+-")
+    assert old in program, f"{page.name}: the program lacks {old}"
+    return program.replace(old, new)
+
+
 def outputs_of(page: Path) -> dict[int, str]:
     """The `text` block that directly follows a shell or Python block, by that block's line."""
     text = page.read_text("utf-8")
