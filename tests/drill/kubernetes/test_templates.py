@@ -123,8 +123,9 @@ def test_other_groups_do_not_change_when_one_is_added_or_retired(render):
 def test_overrides_change_one_group(render):
     own = {"storage": {"size": "1Ti"}, "disruptionBudget": {"enabled": False}}
     own["settings"] = {"fileReservedTime": 1}
-    plain = render({"groups": 3})
-    found = render({"groups": 3, "groupOverrides": {"RaftNode01": own}})
+    values = {"groups": 3, "broker": {"settings": {"deleteWhen": 5}}}
+    plain = render(values)
+    found = render(values | {"groupOverrides": {"RaftNode01": own}})
     changed = {key for key in plain if plain[key] != found.get(key)}
     assert changed == {
         ("StatefulSet", "broker-g1"),
@@ -132,7 +133,7 @@ def test_overrides_change_one_group(render):
         ("Deployment", "broker-g1-updater"),
     }
     variables = variables_of(found["StatefulSet", "broker-g1"])
-    assert variables["SETTING_flushDiskType"] == "SYNC_FLUSH"
+    assert variables["SETTING_deleteWhen"] == "5"
     assert variables["SETTING_fileReservedTime"] == "1"
 
 
@@ -282,7 +283,10 @@ SECRET = {"name": "s", "key": "k"}
         ({"broker": {"disruptionBudget": {"maxUnavailable": 2}}}, "at most 1"),
         ({"broker": {"settings": {"dLegerPeers": "n0-a:1"}}}, "manages the key dLegerPeers"),
         ({"proxy": {"settings": {"grpcServerPort": 1}}}, "manages the key grpcServerPort"),
-        ({"broker": {"secretSettings": {"flushDiskType": SECRET}}}, "in both broker.settings"),
+        (
+            {"broker": {"settings": {"deleteWhen": 5}, "secretSettings": {"deleteWhen": SECRET}}},
+            "in both broker.settings",
+        ),
         ({"dashboard": {"enabled": True}}, "Set dashboard.usersSecretName"),
         ({"metrics": {"serviceMonitor": {"enabled": True}}}, "Set metrics.enabled=true"),
     ],
