@@ -9,6 +9,7 @@ Usage:
 
 import json
 import os
+import shutil
 import socket
 import time
 from collections.abc import Iterable, Mapping
@@ -198,6 +199,12 @@ class NatsGroup:
         answer = self._api(f"STREAM.CREATE.{stream}", config)
         if "error" in answer:
             raise PeerError(f"stream {stream} was refused: {answer['error']}")
+
+    def restart_empty(self, name: str) -> None:
+        """Kill a server, and start it again without its store."""
+        self._processes.kill9(name)
+        shutil.rmtree(self._folder / name / "store")
+        self._spawn(name)
 
     def __enter__(self) -> Self:
         begin = time.monotonic()

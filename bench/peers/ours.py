@@ -202,7 +202,7 @@ class RemotingPeer:
             self._until(self._name_server_answers, timeout_s)
             for node in self.cluster.nodes:
                 self.cluster.spawn(node)
-            self._until(self._accepts_messages, timeout_s)
+            self._until(self.accepts, timeout_s)
             self.start_s = time.monotonic() - begin
             self.cluster.wait_ready(timeout_s)
         except BaseException:
@@ -230,7 +230,8 @@ class RemotingPeer:
             return True
         return False
 
-    def _accepts_messages(self) -> bool:
+    def accepts(self) -> bool:
+        """Return whether a leader acknowledges a message."""
         with suppress(OSError, PeerError):
             return ask(self.leader_address(), first_message()).code == 0
         return False

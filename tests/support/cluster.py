@@ -319,8 +319,11 @@ class Cluster:
 
     def mqadmin(self, *words: str) -> None:
         """Run a command of mqadmin on this cluster; raise CalledProcessError if it fails."""
-        command = [sys.executable, "-m", "ledgermq.admin.mqadmin", *words, "-n", self.name_server]
-        subprocess.run(command, cwd=ROOT, stdin=subprocess.DEVNULL, timeout=120, check=True)
+        command = [sys.executable, "-m", "ledgermq.admin.mqadmin", *words]
+        env = os.environ | {"NAMESRV_ADDR": self.name_server}
+        subprocess.run(
+            command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, timeout=120, check=True
+        )
 
     def leader(self) -> Node | None:
         """Return the node that the name servers list as broker id 0, or None."""
