@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -236,3 +237,33 @@ async def test_the_position_of_a_replay_ends_with_its_topic(where, admin):
     await admin.delete_topic("%DLQ%cg")
     await dead_lettered(where, admin, [b"3", b"4", b"5"], Reject())
     assert await admin.replay_dead_letters("cg") == 3
+
+
+@pytest.mark.thorough
+async def test_a_replay_loses_nothing_with_its_leader(tmp_path):
+    def reject(_):
+        raise Reject
+
+    async def is_replayed() -> bool:
+        with suppress(AdminError):  # the next replay continues there
+            return await admin.replay_dead_letters("cg") == 0
+        return False
+
+    bodies, copies = [b"%d" % n for n in range(3000)], []
+    async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
+        where = await group.name_server()
+        async with Admin(where, timeout=30) as admin, Producer("pg", where) as producer:
+            await admin.create_topic("T", queues=1)
+            await producer.send_many("T", bodies)
+            await drain(SimpleConsumer("cg", "T", where, concurrency=1), reject)
+            leader = await group.leader()
+            replaying = asyncio.create_task(admin.replay_dead_letters("cg"))
+            while leader.reader.max_offset("%RETRY%cg_T", 0) < 500:  # noqa: ASYNC110 (at once)
+                await asyncio.sleep(0)
+            assert not replaying.done()
+            await group.crash(leader.config.dleger_self_id)
+            await asyncio.gather(replaying, return_exceptions=True)
+            await until(is_replayed)
+        await drain(SimpleConsumer("cg", "T", where, concurrency=1), copies.append)
+    assert list(dict.fromkeys(copy.body for copy in copies)) == bodies
+    assert len(copies) <= len(bodies) + 256

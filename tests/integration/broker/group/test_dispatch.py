@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq import Producer
 from ledgermq.base.errors import StorageError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group import dispatch, keeper
@@ -194,6 +195,26 @@ async def test_missing_queues_are_rebuilt_from_the_log(tmp_path: Path, clean: bo
         await group.leader()
         assert [units(app, "T", q) for q in range(3)] == kept
         assert app.metadata.topics == print_
+
+
+@pytest.mark.thorough
+async def test_rebuilt_queue_files_are_equal_byte_for_byte(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, name_servers=1, mapped_file_size_consume_queue=6000) as group:
+        async with Producer("p", await group.name_server(), timeout=30) as producer:
+            for number in range(12):
+                for topic in ("T", "U"):
+                    bodies = [b"x" * (n % 900) for n in range(1, 400)]
+                    await producer.send_many(topic, bodies, tag=f"t{number % 3}")
+                    await producer.send(topic, b"later", delay=3600)
+                    await producer.send(topic, b"alone", key="k")
+        await group.stop()
+        before = on_disk(tmp_path / "n0")
+        shutil.rmtree(tmp_path / "n0/consumequeue")
+        await group.start()
+        await group.leader()
+        await group.stop()
+        assert len(before) > 20
+        assert on_disk(tmp_path / "n0") == before
 
 
 async def test_kill_during_rebuild_of_missing_queues(tmp_path: Path) -> None:
