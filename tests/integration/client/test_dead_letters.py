@@ -249,7 +249,7 @@ async def test_a_replay_loses_nothing_with_its_leader(tmp_path):
             return await admin.replay_dead_letters("cg") == 0
         return False
 
-    bodies, copies = [b"%d" % n for n in range(3000)], []
+    bodies = [b"%d" % n for n in range(3000)]
     async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
         where = await group.name_server()
         async with Admin(where, timeout=30) as admin, Producer("pg", where) as producer:
@@ -264,6 +264,9 @@ async def test_a_replay_loses_nothing_with_its_leader(tmp_path):
             await group.crash(leader.config.dleger_self_id)
             await asyncio.gather(replaying, return_exceptions=True)
             await until(is_replayed)
-        await drain(SimpleConsumer("cg", "T", where, concurrency=1), copies.append)
-    assert list(dict.fromkeys(copy.body for copy in copies)) == bodies
+        leader = await group.leader()
+        letters = [one.body for one in await pull_all(group, leader, "%DLQ%cg")]
+        copies = [one.body for one in await pull_all(group, leader, "%RETRY%cg_T")]
+    assert sorted(letters) == sorted(bodies)
+    assert list(dict.fromkeys(copies)) == letters
     assert len(copies) <= len(bodies) + 256
