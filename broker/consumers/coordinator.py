@@ -12,6 +12,7 @@ from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.consumers.health.obstacles import Obstacles
 from ledgermq.broker.consumers.health.queues import Queues
 from ledgermq.broker.consumers.health.watch import ConsumerWatch
+from ledgermq.broker.delivery.ended_retries import ended_row
 from ledgermq.broker.delivery.losses import Losses
 from ledgermq.broker.delivery.pop.retries import is_needed_by_others, retry_owners, retry_queues
 from ledgermq.broker.delivery.services import DeliveryServices
@@ -36,6 +37,7 @@ from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.names import RETRY_PREFIX
 
 from .answered_reset import AnsweredReset
 from .client_manager import ClientManager
@@ -205,12 +207,24 @@ class Coordinator(BrokerService):
         async with popped.overruled(lambda queue: queue.group == group):
             leases = popped.leases_of(lambda queue: queue.group == group)
             retry_ends = self._retry_ends(group)
+            if ended_ms := node.query_offset(*ended_row(group)):  # of an earlier deletion
+                retry_ends[ended_row(group)] = ended_ms
             await node.delete_group(group, clean_offsets=True)
             # A running member may have stored an offset again, which is past the leased messages.
             moved = {q for q in {one.queue for one in leases} if popped.position(q) is not None}
             if retry_ends and not moved:
                 await node.put_offsets(retry_ends)
         await popped.end_leases(one for one in leases if one.queue not in moved)
+        await self._end_waiting_retries(group)
+
+    async def _end_waiting_retries(self, group: str) -> None:
+        """End a deleted group's retries that wait for their delay, unless its members still run."""
+        retry, delayed = topics.retry_topic(group), self.backlogs.delayed
+        await delayed.read_first_part()
+        is_in_use = group in self.metadata.groups or self.clients.consumer_ids(group)
+        if delayed.may_wait(retry) and not is_in_use:
+            delayed.forget(retry)
+            await self.node.put_offsets({ended_row(group): self.node.records.store_ms()})
 
     def _retry_ends(self, group: str) -> FlatOffsets:
         """Return the ends of a group's retry queues, which outlast the group."""
@@ -252,3 +266,5 @@ class Coordinator(BrokerService):
             for queue in shared:
                 await self.popped.discard(queue)
         await self.popped.end_leases(leases)
+        if topics.is_retry(topic):
+            await self._end_waiting_retries(topic.removeprefix(RETRY_PREFIX))

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Final
 
 from ledgermq.base import budget
+from ledgermq.broker.delivery.ended_retries import has_ended
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics
@@ -45,6 +46,7 @@ class DelayedRetries:
         self._first_part: Iterator[tuple[int, int]] = iter(())
         # Without it, a reader could return while another still reads the last message.
         self._reading = asyncio.Lock()
+        self._is_partial = False
         self.earlier = 0
 
     def lead(self, ready: bool) -> None:
@@ -60,6 +62,7 @@ class DelayedRetries:
         places = ((q, offset) for q in reversed(waiting) for offset in reversed(waiting[q]))
         self._unread = islice(places, MAX_READS)
         self._first_part = islice(self._unread, _READS_AT_ONCE)
+        self._is_partial = sum(map(len, waiting.values())) > _READS_AT_ONCE
         self.earlier = 0
 
     def add(self, retry_topic: str, queue_id: int, offset: int, failures: int) -> None:
@@ -75,6 +78,15 @@ class DelayedRetries:
         """Return how many retries wait to enter a topic."""
         levels = self._offsets.get(retry_topic, {}).items()
         return sum(len(found) - bisect_left(found, self._delivered(q)) for q, found in levels)
+
+    def may_wait(self, retry_topic: str) -> bool:
+        """Whether retries wait to enter a topic, or may be missing from the count."""
+        return self._is_partial or self._count >= MAX_COUNTED or bool(self.count(retry_topic))
+
+    def forget(self, retry_topic: str) -> None:
+        """Stop counting the present retries of a topic."""
+        self._count -= sum(map(len, self._offsets.pop(retry_topic, {}).values()))
+        self._often_failed.pop(retry_topic, None)
 
     def often_failed(self, retry_topic: str) -> tuple[str, int, int] | None:
         """Return topic, queue id and offset of a waiting retry that has failed many times."""
@@ -94,20 +106,21 @@ class DelayedRetries:
         async with self._reading:
             for queue_id, offset in places:
                 found = await read_message(self._reader, SCHEDULE_TOPIC, queue_id, offset)
-                if topics.is_retry(found.real_topic):
+                is_ended = has_ended(self._node, found.real_topic, found.stored_ms)
+                if topics.is_retry(found.real_topic) and not is_ended:
                     self.add(found.real_topic, queue_id, offset, found.failures)
                     self.earlier += 1
 
     async def forget_delivered(self) -> None:
         """Free the memory of the retries whose delay has ended."""
-        for topic, levels in list(self._offsets.items()):
+        for topic in list(self._offsets):
+            levels = self._offsets.get(topic, {})
             for queue_id, offsets in levels.items():
                 delivered = bisect_left(offsets, self._delivered(queue_id))
                 del offsets[:delivered]
                 self._count -= delivered
             if not any(levels.values()):
-                del self._offsets[topic]
-                self._often_failed.pop(topic, None)
+                self.forget(topic)
             await budget.pause()
 
     def _delivered(self, queue_id: int) -> int:
