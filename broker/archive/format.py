@@ -206,7 +206,7 @@ def decode_manifest(name: str, data: Buffer) -> Manifest:
         manifest = msgspec.json.decode(data, type=Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError) as e:
         raise damaged(name, str(e)) from e
-    if manifest_name(manifest.generation) != name:
+    if manifest_name(manifest.generation).lower() != name.lower():  # a file system may ignore case
         raise damaged(name, f"it describes {manifest.generation}")
     return manifest
 

@@ -3,12 +3,21 @@
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from ledgermq.base.errors import CallerError
 
 from .folder_store import UnmarkedError
-from .format import Directory, Manifest, Tail, decode_directory, decode_manifest, decode_tail
+from .format import (
+    DamagedObjectError,
+    Directory,
+    Manifest,
+    Tail,
+    decode_directory,
+    decode_manifest,
+    decode_tail,
+)
 from .names import Kind, Name, before_index, escape, folder, manifest_name, parse_name, unescape
 from .pieces import join_piece
 from .restore_points import RestorePoints
@@ -57,7 +66,8 @@ class ArchiveReader:
         Raises:
             CallerError: there is none.
         """
-        if not (found := await self._generations(group)):
+        found = [name for name in await self._generations(group) if name.startswith(f"{group}/")]
+        if not found:
             raise CallerError(
                 f"{self.place} has no archive below {group}/. Check the bucket or folder,"
                 " brokerClusterName and brokerName"
@@ -66,13 +76,20 @@ class ArchiveReader:
 
     async def _generations(self, group: str) -> list[str]:
         found = (f"{group}/{name}" for name in await self._folders(group) if _ID.fullmatch(name))
-        return [generation for generation in found if await self._has_content(generation)]
+        return [await self._as_written(name) for name in found if await self._has_content(name)]
+
+    async def _as_written(self, generation: str) -> str:
+        """Where a file system ignores case, a folder may have the generations of several groups."""
+        with suppress(MissingError, DamagedObjectError):  # reported when the generation is used
+            return (await self.manifest(generation)).generation
+        return generation
 
     async def broker_names(self, cluster: str) -> list[str]:
         """Return the broker groups of a cluster that have a generation."""
         parent = escape(cluster)
-        found = await self._folders(parent)
-        return [unescape(name) for name in found if await self._generations(f"{parent}/{name}")]
+        groups = [f"{parent}/{name}" for name in await self._folders(parent)]
+        found = [name.split("/") for group in groups for name in await self._generations(group)]
+        return list(dict.fromkeys(unescape(name) for own, name, _ in found if own == parent))
 
     async def _folders(self, parent: str) -> list[str]:
         found: dict[str, None] = {}

@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker.archive.folder_store import MARK, MAX_THREADS, FolderStore, UnmarkedError
+from ledgermq.broker.archive.format import Manifest, encode_manifest
+from ledgermq.broker.archive.generations import ArchiveReader
+from ledgermq.broker.archive.names import generation_name
 from ledgermq.broker.archive.open_store import open_store
 from ledgermq.broker.archive.piece_memory import PieceMemory
 from ledgermq.broker.archive.store import (
@@ -130,3 +133,21 @@ async def test_failed_put_leaves_no_file_and_abandoned_ones_are_removed(tmp_path
         await store.put("a", b"x")
     assert [path.name for path in (tmp_path / ".incoming").iterdir()] == ["in-progress"]
     assert await names(store, "") == ["a/b"]
+
+
+async def test_groups_that_share_a_folder_find_their_own_generations(tmp_path: Path) -> None:
+    """The links stand for a file system that ignores case."""
+    store = await marked(tmp_path)
+    (tmp_path / "shop" / "a").mkdir(parents=True)
+    for link in tmp_path / "Shop", tmp_path / "shop" / "A":
+        link.symlink_to(link.name.lower())
+    groups = ["shop/a", "shop/A", "Shop/a"]
+    written = [generation_name(*group.split("/"), n, n) for n, group in enumerate(groups)]
+    for name in written:
+        manifest = Manifest(generation=name, file_bytes=1, first_index=0, previous="")
+        await store.put(*encode_manifest(manifest))
+        await store.put(f"{name}/tail/x", b"")
+    reader = ArchiveReader(store)
+    assert [await reader.generations(group) for group in groups] == [[name] for name in written]
+    (tmp_path / "shop" / "A").unlink()  # a listing has only the first spelling
+    assert [await reader.broker_names(name) for name in ("shop", "Shop")] == [["a", "A"], ["a"]]
