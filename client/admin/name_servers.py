@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.client.errors import BrokerRefused
 from ledgermq.remoting.bodies.route import ClusterInfo, KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.broker import ChooseSideRequest
@@ -91,6 +92,16 @@ async def get_value(session: Session, namespace: str, key: str) -> str:
     header = KVConfigRequest(namespace=namespace, key=key)
     response = await session.ask_name_server(RequestCode.GET_KV_CONFIG, header)
     return GetKVConfigResponse.from_ext(response.ext).value or ""
+
+
+async def order_conf(session: Session, topic: str) -> str:
+    """Return the queues of an ordered topic as in "a:8;b:8"; "" for another topic."""
+    try:
+        return await get_value(session, ORDER_NAMESPACE, topic)
+    except BrokerRefused as e:
+        if e.code == ResponseCode.QUERY_NOT_FOUND:
+            return ""
+        raise
 
 
 async def get_values(session: Session, namespace: str) -> tuple[dict[str, str], Problems]:

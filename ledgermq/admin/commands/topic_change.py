@@ -12,10 +12,10 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.client.admin import previews
+from ledgermq.client.admin import name_servers, previews
 from ledgermq.client.admin.hidden_messages import reporting_queues
 from ledgermq.client.admin.layouts import first_layout
-from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, get_value, put_value
+from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, put_value
 from ledgermq.client.admin.reordering import would_reorder
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import delete_topic as delete_everywhere
@@ -24,7 +24,6 @@ from ledgermq.client.admin.updates import Update, as_map, queues_after, topic_up
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
-from ledgermq.remoting.response_codes import ResponseCode
 
 _UNIT, _UNIT_SUB = 1, 2
 
@@ -210,12 +209,7 @@ async def _order_conf(
 
 
 async def _stored_order_conf(session: Session, topic: str) -> dict[str, str]:
-    try:
-        value = await get_value(session, ORDER_NAMESPACE, topic)
-    except BrokerRefused as e:
-        if e.code == ResponseCode.QUERY_NOT_FOUND:
-            return {}
-        raise
+    value = await name_servers.order_conf(session, topic)
     pairs = (part.rpartition(":") for part in value.split(";") if ":" in part)
     return {name: count for name, _, count in pairs}
 

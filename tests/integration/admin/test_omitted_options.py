@@ -88,6 +88,10 @@ async def test_route_stands_in_for_a_denied_read_and_every_write_queue_is_read(
     await run(name_server, f"updateTopic -t T {flags}")
     [sent] = created(broker)
     assert (sent.read_queue_nums, sent.write_queue_nums, sent.perm) == expected
+    assert not sent.order
+    await run(name_server, "updateTopic -t T -o true")
+    await run(name_server, f"updateTopic -t T {flags}")
+    assert created(broker)[-1].order
 
 
 async def test_failed_read_changes_nothing(name_server, broker):
