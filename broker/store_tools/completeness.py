@@ -35,6 +35,14 @@ def refuse_if_behind(others: Sequence[Committed], holds: Callable[[Committed], b
         )
 
 
+def refuse_uncompared(reason: str) -> NoReturn:
+    """Raise the CallerError for a store that others may have left behind."""
+    raise CallerError(
+        f"this store may lack the newest messages: {reason}. Check the network, the keys, and"
+        f" namesrvAddr or NAMESRV_ADDR; or back up the leader. {_FORCE}"
+    )
+
+
 def refuse_early_removal(others: Sequence[Committed]) -> NoReturn:
     """Raise the CallerError for a store with the mark of `EarlyRemoval`."""
     raise CallerError(

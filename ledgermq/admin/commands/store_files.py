@@ -46,8 +46,8 @@ def _backup_option(*, required: bool) -> Callable[[Any], Any]:
     cls=Command,
     help="Copy the store of a broker into a new folder, while the broker runs or not. Type it"
     " on the broker's machine, as its user. The backup has the broker's data as of its start."
-    " The command fails if another node that it can reach has committed more, or if this one has"
-    " removed log files early on a full disk.",
+    " The command fails if another node has committed more, if it can compare with none although"
+    " they may be running, or if this one has removed log files early on a full disk.",
     examples="""
         mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup/monday
     """,

@@ -1,6 +1,7 @@
 """`backupStore` compares the store with the nodes that it can reach."""
 
 import asyncio
+import errno
 from pathlib import Path
 
 import pytest
@@ -51,3 +52,30 @@ async def test_a_follower_under_load_is_backed_up(tmp_path, back_up):
             done = await back_up(follower.config, f"backup{number}")
             assert (done.code, "no other node" in done.err) == (0, False), done.err
         assert sending.cancel()
+
+
+@pytest.mark.thorough
+async def test_an_uncompared_store_is_refused_while_the_others_may_run(
+    tmp_path, back_up, monkeypatch
+):
+    async def unreachable(host, port):
+        raise OSError(errno.EHOSTUNREACH, f"no route to {host}:{port}")
+
+    async def cut_off(config, name):
+        with monkeypatch.context() as patch:
+            patch.setattr(asyncio, "open_connection", unreachable)
+            return await back_up(config, name)
+
+    async with Brokers(tmp_path, nodes=3) as group:  # no name server names the others
+        await group.create_topic("T")
+        leader, (first, second) = await group.leader(), await group.followers()
+        await group.stop(first.config.dleger_self_id)
+        await group.send("T")
+        done = await back_up(first.config, "stale")
+        assert (done.code, "runs, but has not reported" in done.err) == (1, True)
+        assert (await back_up(leader.config, "leader")).code == 0
+        await group.crash(leader.config.dleger_self_id)
+        done = await cut_off(second.config, "cut off")
+        assert (done.code, "is cut off" in done.err) == (1, True)
+        assert (await back_up(second.config, "survivor")).code == 0
+    assert (await cut_off(second.config, "all machines are off")).code == 0
