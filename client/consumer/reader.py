@@ -30,6 +30,7 @@ class QueueReads(ABC):
         self._instance = instance
         self._calls = calls
         self._default_timeout_ms = timeout_ms
+        self._is_used = False
 
     @abstractmethod
     async def start(self) -> Self:
@@ -41,6 +42,10 @@ class QueueReads(ABC):
 
     __aenter__, __aexit__ = enter, leave
 
+    def _use(self) -> None:
+        self._is_used = True
+        self._instance.check()
+
     def _before_read(self, queue: MessageQueue) -> None:  # noqa: B027 (a `Reader` has no group)
         """Prepare for a pull that is not that of an assigned queue."""
 
@@ -50,7 +55,7 @@ class QueueReads(ABC):
         Raises:
             TopicNotFound, NameServerUnreachable: see each.
         """
-        self._instance.check()
+        self._use()
         check_topic(topic)
         route = await self._instance.routes.get(topic, self._timeout_ms(timeout))
         return list(route.read_queues)
@@ -78,7 +83,7 @@ class QueueReads(ABC):
         Raises:
             NoLeader, BrokerRefused, RequestFailed: see each.
         """
-        self._instance.check()
+        self._use()
         check_queue(queue)
         suspend_ms = to_ms("timeout", timeout, least_ms=0)
         expression, kind = (tags, TAG) if sql is None else (sql, SQL)
@@ -95,13 +100,13 @@ class QueueReads(ABC):
 
     async def min_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:
         """Return the oldest offset of a queue."""
-        self._instance.check()
+        self._use()
         check_queue(queue)
         return await self._calls.min_offset(queue, self._timeout_ms(timeout))
 
     async def max_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:
         """Return the offset that the next message of a queue will get."""
-        self._instance.check()
+        self._use()
         check_queue(queue)
         return await self._calls.max_offset(queue, self._timeout_ms(timeout))
 
