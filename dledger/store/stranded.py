@@ -21,6 +21,8 @@ from .segments import Segments, translated_errors
 
 log = logging.getLogger(__name__)
 
+_ASIDE = "aside-"
+
 
 @dataclass(slots=True)
 class Stranded:
@@ -60,7 +62,7 @@ class Stranded:
                 if (header.log_index, header.pos) != (last + 1, pos):
                     break
                 last, term, pos = header.log_index, header.term, pos + header.size
-        return cls(f"aside-{first.log_index}-{mark.chain:08x}", first, last, term)
+        return cls(f"{_ASIDE}{first.log_index}-{mark.chain:08x}", first, last, term)
 
     def on_term(self, term: int) -> None:
         """Note the group's term; a bootstrap skips many."""
@@ -100,6 +102,12 @@ class Stranded:
             len(bases),
             folder,
         )
+
+
+def aside_folders(data: Segments) -> dict[Path, int]:
+    """Return the folders with files that were set aside, each with the bytes of these files."""
+    found = (data.folder / name for name in data.disk.names(data.folder) if name.startswith(_ASIDE))
+    return {folder: len(data.disk.names(folder)) * data.segment_bytes for folder in found}
 
 
 def _copy(data: Segments, base: int, folder: Path) -> None:

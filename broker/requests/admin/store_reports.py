@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.broker.log.disk_limits import bytes_text
 from ledgermq.broker.lost_log import REPORTED_MS
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
@@ -22,6 +23,9 @@ async def store_reports(
         StoreKind.FAILED_APPEND: engine.gauge.failed_append,
         StoreKind.UNFREED_SPACE: engine.gauge.futile_removal,
     }
+    with suppress(OSError):  # an operator is removing them
+        sizes = (f"{path} ({bytes_text(size)})" for path, size in engine.aside_folders().items())
+        found[StoreKind.ASIDE_FILES] = ", ".join(sizes)
     if loss := broker.registrar.lost_log.recent:
         found[StoreKind.KNOWN_LOST_LOG if loss.is_known else StoreKind.LOST_LOG] = str(loss)
     if not broker.config.sync_flush:

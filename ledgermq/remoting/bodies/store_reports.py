@@ -12,6 +12,7 @@ class StoreKind(StrEnum):
 
     FAILED_APPEND = "failed_append"
     UNFREED_SPACE = "unfreed_space"
+    ASIDE_FILES = "aside_files"
     LOST_LOG = "lost_log"
     KNOWN_LOST_LOG = "known_lost_log"
     NEW_GROUP = "new_group"

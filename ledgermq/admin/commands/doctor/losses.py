@@ -8,6 +8,8 @@ from .finding import Finding
 
 _NOTES = {
     StoreKind.KNOWN_LOST_LOG: "The broker {address} has an older log, as an operator knows: {}.",
+    StoreKind.ASIDE_FILES: "The broker {address} keeps log files that a bootstrap has given up, in"
+    " {}. They take disk space until you remove them.",
     StoreKind.NEW_GROUP: "The broker group of {address} was founded {}.",
     StoreKind.POWER_LOSS: "The broker {address} started {}, after its machine went down. With"
     " ASYNC_FLUSH, the last messages are lost unless another node had them.",

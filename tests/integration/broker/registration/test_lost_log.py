@@ -95,6 +95,16 @@ async def test_async_flush_is_a_note(tmp_path: Path, keys: dict[str, str]) -> No
         assert (code, "has flushDiskType=ASYNC_FLUSH" in said) == (0, bool(keys))
 
 
+async def test_log_files_that_were_set_aside_are_a_note(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, name_servers=1) as group:
+        folder = (await registered(group)).config.dledger_data_dir / "aside-7-0000abcd"
+        assert "given up" not in (await doctor(group))[1]
+        folder.mkdir()
+        (folder / f"{0:020d}").touch()
+        code, said = await doctor(group)
+        assert (code, f"{folder} (4.0 MiB)" in " ".join(said.split())) == (0, True)
+
+
 async def test_a_power_loss_with_async_flush_is_a_note(tmp_path: Path) -> None:
     async with Brokers(tmp_path, name_servers=1, flush_disk_type="ASYNC_FLUSH") as group:
         await group.create_topic("T")
