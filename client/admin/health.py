@@ -112,6 +112,8 @@ def _unconnected(part: GroupReport, topics: set[str]) -> GroupReport:
         for c in part.causes
         if c.topic in topics or not c.topic
     ]
+    if not part.causes and part.lag_ms > part.max_wait_ms:  # no cause names their topic yet
+        return replace(part, state=State.UNKNOWN)
     if not causes:
         return replace(part, state=State.KEEPING_UP, lag_ms=0, causes=[])
     return replace(part, state=State.STUCK, causes=causes)

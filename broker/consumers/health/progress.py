@@ -7,7 +7,7 @@ from ledgermq.base.errors import short_name
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 from ledgermq.remoting.shares import merged
 
-from .facts import STUCK, Backlog, Now, QueueFacts
+from .facts import STALL, STUCK, Backlog, Now, QueueFacts
 
 # A time on the monotonic clock, and the group's lag then.
 Sample = tuple[int, int]
@@ -15,6 +15,8 @@ Sample = tuple[int, int]
 # The trend of the lag spans this many rounds. While a group keeps up it spans two, so that the
 # peak of a burst is the start of its trend.
 _TREND: Final = 12
+# After so many rounds, each rule for a stalled queue has had its time.
+_JUDGED: Final = 12
 # Retention is reported during the last 1/4 of a message's time.
 _LAST_PART: Final = 4
 MAX_CAUSES: Final = 10
@@ -158,6 +160,13 @@ class Progress(NamedTuple):
         (first_ms, first), (last_ms, last) = self.samples[0], self.samples[-1]
         return max(last * (last_ms - first_ms) // (first - last), 1) if last < first else 0
 
+    def _is_unjudged(self, queue: QueueFacts) -> bool:
+        """Whether a head was old at its first survey, as at a new leader, and may prove stuck."""
+        now = self.now
+        unseen_ms = now.age_ms(queue.stored_ms) - (now.ms - queue.head_since_ms)
+        is_open = queue.moved_ms is None and not now.has_passed(_JUDGED, queue.head_since_ms)
+        return is_open and unseen_ms >= STALL * now.round_ms
+
     def _state(self, causes: Sequence[Cause]) -> State:
         kinds = {cause.kind for cause in causes}
         if not self.members and Kind.CRASH_LOOP not in kinds:
@@ -167,7 +176,7 @@ class Progress(NamedTuple):
         if Kind.FAILING_HANDLER in kinds:
             return State.FAILING
         if not (is_behind(self.late, self.now) or Kind.OVERDUE in kinds):
-            return State.KEEPING_UP
+            return State.UNKNOWN if any(map(self._is_unjudged, self.late)) else State.KEEPING_UP
         if len(self.samples) <= 1:
             return State.UNKNOWN
         return State.CATCHING_UP if self._left_ms() else State.FALLING_BEHIND

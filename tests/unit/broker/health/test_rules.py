@@ -515,6 +515,25 @@ def test_a_leader_without_members_counts_only_for_subscribed_topics() -> None:
     assert (found.state, found.lag, found.causes) == (State.KEEPING_UP, 9, [])
     found = combined([here, there("T")])
     assert (found.state, found.lag, found.causes[0].kind) == (State.STUCK, 9, Kind.UNREAD_QUEUE)
+    for limit_ms, state in (0, State.UNKNOWN), (90_000, State.KEEPING_UP):
+        new = GroupReport(state=State.WITHOUT_MEMBERS, lag=9, lag_ms=60_000, max_wait_ms=limit_ms)
+        assert combined([here, new]).state == state
+
+
+@pytest.mark.parametrize(
+    ("age_s", "now_s", "moved_ms", "state"),
+    [
+        (600, 0, None, State.UNKNOWN),
+        (600, 50, None, State.UNKNOWN),
+        (600, 60, None, State.KEEPING_UP),
+        (600, 50, 1, State.KEEPING_UP),
+        (5, 50, None, State.KEEPING_UP),
+    ],
+)
+def test_a_new_leader_must_watch_an_old_popped_message(age_s, now_s, moved_ms, state) -> None:
+    queues = [queue(lag=1, age_s=age_s, is_popped=True, moved_ms=moved_ms)]
+    queues[0].waiting_ms = 0  # nothing waits for a pop
+    assert Progress(at(now_s), 1, 1, queues, queues, [], lambda _: None).report([]).state == state
 
 
 def test_each_kind_and_state_has_its_texts() -> None:
