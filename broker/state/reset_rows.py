@@ -11,13 +11,15 @@ from .hidden_rows import RESET_BROADCASTS_ID, RESET_CLIENT_IDS, RESET_NUMBER_ID,
 from .lock_rows import holder_of
 
 CLIENT_HASHES: Final = 1 << 31
+# In the rows, this client stands for those that the leader did not know.
+_UNKNOWN: Final = CLIENT_HASHES - 1
 
 
 class Reset(NamedTuple):
     """The new offset of a queue, and the hashes of the clients that may still have the old one.
 
     Attributes:
-        awaits_unknown: there may be further such clients; this is not stored.
+        awaits_unknown: there may be further such clients.
     """
 
     offset: int
@@ -25,10 +27,15 @@ class Reset(NamedTuple):
     broadcasts: bool = False
     awaits_unknown: bool = False
 
+    @property
+    def waits(self) -> bool:
+        """Whether it has not ended."""
+        return bool(self.clients) or self.awaits_unknown
+
 
 def client_hash(client_id: str) -> int:
     """Return a positive number below `CLIENT_HASHES`."""
-    return holder_of(client_id) % CLIENT_HASHES or 1
+    return holder_of(client_id) % CLIENT_HASHES % _UNKNOWN or 1
 
 
 def is_reset_row(row: int) -> bool:
@@ -46,15 +53,20 @@ def resets_in(rows: Mapping[int, int]) -> dict[int, Reset]:
         elif value and row in RESET_CLIENT_IDS:
             clients.setdefault(value // CLIENT_HASHES - 1, set()).add(value % CLIENT_HASHES)
     common, broadcasts = frozenset(clients.get(-1, ())), bool(rows.get(RESET_BROADCASTS_ID))
+    awaited = {queue: common | clients[queue] if queue in clients else common for queue in offsets}
     return {
-        queue: Reset(offset, common | clients[queue] if queue in clients else common, broadcasts)
-        for queue, offset in offsets.items()
+        queue: Reset(offsets[queue], some - {_UNKNOWN}, broadcasts, _UNKNOWN in some)
+        for queue, some in awaited.items()
     }
 
 
 def changed_rows(rows: Mapping[int, int], resets: Mapping[int, Reset]) -> dict[int, int]:
     """Return the changes after which `rows` have exactly these resets, as far as ids suffice."""
-    kept = {q: one for q, one in resets.items() if one.clients and 0 <= q < len(RESET_OFFSET_IDS)}
+    kept = {
+        q: one._replace(clients=one.clients | {_UNKNOWN}) if one.awaits_unknown else one
+        for q, one in resets.items()
+        if one.waits and 0 <= q < len(RESET_OFFSET_IDS)
+    }
     sets = {one.clients for one in kept.values()}
     common = frozenset.intersection(*sets) if sets else frozenset()
     values = {(q + 1) * CLIENT_HASHES + c for q, one in kept.items() for c in one.clients - common}

@@ -94,3 +94,25 @@ async def test_a_reset_ends_if_an_older_leader_has_stored_another_offset(three):
     await three.admin.reset("G", "T", "earliest")
     await leader.node.put_offsets({QUEUE: 1})  # as 0.8.0 does, which knows no such rows
     assert await moved_to(three.brokers.client, await fail_over(three.brokers), 2) is None
+
+
+@pytest.mark.thorough
+async def test_a_reset_for_unknown_members_survives_a_failover(three):
+    await three.admin.create_group("G")
+    await three.admin.reset("G", "T", "earliest")
+    client, leader = three.brokers.client, await fail_over(three.brokers)
+    assert [await moved_to(client, leader, at) for at in (2, 1)] == [0, None]
+
+
+@pytest.mark.parametrize("model", ["BROADCASTING", "CLUSTERING"])
+async def test_each_unknown_member_is_moved_unless_it_takes_over_a_moved_queue(deploy, model):
+    await deploy.send("a a a")
+    await deploy.admin.create_group("G")
+    await deploy.admin.reset("G", "T", "earliest")
+    leader, first, second = await deploy.brokers.leader(), deploy.brokers.client, RemotingClient()
+    deploy.push_async_callback(second.close)
+    assert await moved_to(first, leader, 2) == 0
+    await join(second, leader, "two", message_model=model)
+    assert await moved_to(second, leader, 2) == (0 if model == "BROADCASTING" else None)
+    await join(first, leader, "one", message_model=model)
+    assert [await moved_to(client, leader, 1) for client in (first, second)] == [None, None]
