@@ -107,7 +107,7 @@ class Coordinator(BrokerService):
         self.inherited_retries = InheritedRetries(
             node, clients, delivery.pop_queues, popped, self.modes
         )
-        forward = writer.commit_offsets if config.in_group else None
+        forward = writer.commit_offsets if config.in_group or config.is_slave else None
         self.skips = SkipReports(engine, clients, forward)
         self.filters = FilterConflicts(engine, clients, pops.wake_group, self.skips)
         self.backlogs = Backlogs(node, reader, clients, popped)

@@ -67,7 +67,7 @@ class Skips(NamedTuple):
 
 
 class SkipReports:
-    """The reports of all consumer groups; `forward` sends a follower's rows to the leader."""
+    """The reports of all consumer groups; `forward` sends rows to the leader or master."""
 
     def __init__(
         self,

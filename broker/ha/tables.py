@@ -24,6 +24,7 @@ from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import cancel_all, wait_up_to
 from ledgermq.broker.standalone.slave_node import SlaveNode
+from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, from_table, nested
@@ -41,6 +42,7 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Sign
+from ledgermq.remoting.forwarding import HOP_FIELD
 from ledgermq.remoting.headers.offset import UpdateConsumerOffsetRequest
 from ledgermq.remoting.message.properties import whole_number
 from ledgermq.remoting.names import POP_GROUP, SCHEDULE_GROUP, SCHEDULE_TOPIC, TRANSACTION_GROUP
@@ -205,10 +207,13 @@ class TablesCopier:
             client, address, RequestCode.GET_ALL_TOPIC_CONFIG, TopicConfigSerializeWrapper
         )
         await node.follow_deletions(deletions(node.metadata, topics, end))
-        offsets = offsets_of(
-            await ask(client, address, RequestCode.GET_ALL_CONSUMER_OFFSET, ConsumerOffsetTable),
-            await ask(client, address, RequestCode.GET_ALL_DELAY_OFFSET, DelayOffsetTable),
-        )
+        table = await ask(client, address, RequestCode.GET_ALL_CONSUMER_OFFSET, ConsumerOffsetTable)
+        delays = await ask(client, address, RequestCode.GET_ALL_DELAY_OFFSET, DelayOffsetTable)
+        offsets = offsets_of(table, delays)
+        while node.skip_reports:
+            place, report = node.skip_reports.popitem()
+            if table.lmq_rows is not None:  # a Java master would store it as an offset
+                await self._commit(address, *place, SKIP_REPORT_ID, report)
         figures = await ask(client, address, RequestCode.GET_BROKER_RUNTIME_INFO, KVTable)
         here = node.for_master
         for key, offset in list(here.items()):
@@ -255,6 +260,8 @@ class TablesCopier:
             of_consumer=True,
         )
         command = request(RequestCode.UPDATE_CONSUMER_OFFSET, header.to_ext())
+        if queue_id == SKIP_REPORT_ID:
+            command.ext[HOP_FIELD] = "1"
         reply = await self._client.request(address, command, _TIMEOUT_MS)
         if reply.code != ResponseCode.SUCCESS:
             # For example, its topic was deleted there.

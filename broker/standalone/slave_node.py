@@ -1,9 +1,11 @@
 """The node of a slave: it takes no messages, and has the tables of its master."""
 
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 
 from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
+from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.broker.state.parts.groups import GroupCreate, OffsetsPut
@@ -37,8 +39,16 @@ class SlaveNode(StandaloneNode):
         """Offsets that clients have committed here and the master lacks; outlives a restart."""
         return self._tables.for_master
 
+    @cached_property
+    def skip_reports(self) -> dict[tuple[str, str], int]:
+        """The reports for the master, by group and topic; `SkipReports` repeats the lost ones."""
+        return {}
+
     @override
     def commit_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
+        if SKIP_REPORT_ID in offsets:
+            self.skip_reports[group, topic] = offsets[SKIP_REPORT_ID]
+            return
         for queue_id, offset in offsets.items():
             self.for_master[group, topic, queue_id] = offset
             self._apply(OffsetsPut(offsets={group: {topic: {queue_id: offset}}}))

@@ -10,12 +10,15 @@ import pytest
 
 from ledgermq.broker.ha.replication import Replication
 from ledgermq.remoting.bodies.replication import ReplicationInfo
+from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records
+from tests.integration.broker.delivery.test_group_events import java_pull
 from tests.support import until
 from tests.support.access import ADMIN, signed, write_rules
 from tests.support.brokers import HOST, service_of, start_name_server
+from tests.support.deploys import heartbeat, of_java
 from tests.support.ports import reserve_port
 from tests.support.requests import pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker
@@ -560,3 +563,40 @@ async def test_brokers_sign_what_they_ask_of_name_servers_and_masters(tmp_path: 
         await both.slave.__aexit__()
         await both.master.__aexit__()
         await server.stop()
+
+
+@pytest.mark.thorough
+async def test_the_master_learns_of_a_message_that_was_skipped_at_its_slave(pair: Pair) -> None:
+    await pair.start()
+    await pair.master.create_topic("T")
+    await pair.master.create_group("G")
+    await pair.master.send("T", properties="TAGS\x01b\x02")
+    await pair.same()
+    await pair.tables()
+    other, pull = RemotingClient(), java_pull(0, "a")
+    wanted = heartbeat("a||b", "wide", consume_type="CONSUME_POP", lmq_never_popped=True)
+    await other.request(pair.slave.app.config.address, wanted, 20_000)
+    await pair.slave.ask(of_java(heartbeat("a")))
+    pull.ext["suspendTimeoutMillis"] = "1"
+    assert (await pair.slave.ask(pull)).ext["nextBeginOffset"] == "1"
+    await other.close()
+    await pair.tables()
+    assert pair.master.app.requests.groups.skips.since_ms("G", "T")
+    assert not pair.slave.app.node.for_master
+
+
+@pytest.mark.thorough
+async def test_a_reset_that_a_slave_ignores_waits_for_the_master(pair: Pair) -> None:
+    await pair.start()
+    await pair.master.create_topic("T")
+    await pair.master.fill(3)
+    await pair.same()
+    await pair.master.ask(of_java(heartbeat(consume_type="CONSUME_ACTIVELY")))
+    reset = {"topic": "T", "group": "G", "timestamp": "0", "isForce": "true"}
+    await pair.master.done(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, reset)
+    await pair.tables()
+    await pair.master.crash()
+    assert (await pair.slave.ask(java_pull(1))).body
+    await pair.slave.commit(2, "G")
+    await pair.master.start()
+    assert (await pair.master.ask(java_pull(2))).ext["nextBeginOffset"] == "0"
