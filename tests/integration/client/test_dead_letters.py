@@ -264,9 +264,8 @@ async def test_a_replay_loses_nothing_with_its_leader(tmp_path):
             await group.crash(leader.config.dleger_self_id)
             await asyncio.gather(replaying, return_exceptions=True)
             await until(is_replayed)
-        leader = await group.leader()
-        letters = [one.body for one in await pull_all(group, leader, "%DLQ%cg")]
-        copies = [one.body for one in await pull_all(group, leader, "%RETRY%cg_T")]
+        letters = [one.body for one in await pull_all(group, "%DLQ%cg")]
+        copies = [one.body for one in await pull_all(group, "%RETRY%cg_T")]
     assert sorted(letters) == sorted(bodies)
     assert list(dict.fromkeys(copies)) == letters
     assert len(copies) <= len(bodies) + 256
