@@ -7,9 +7,10 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends gcc libc6-dev python3-dev python3-venv zlib1g-dev
 COPY . /src
 # Debug symbols are a large part of the compiled modules. zstandard uses its cffi backend only on PyPy.
+# Only `ledgermq init`, which prepares machines with systemd, needs cryptography.
 RUN python3 -m venv /opt/ledgermq \
     && /opt/ledgermq/bin/pip install --no-cache-dir "/src[dashboard,lz4,s3,zstd]" \
-    && /opt/ledgermq/bin/pip uninstall -y pip \
+    && /opt/ledgermq/bin/pip uninstall -y pip cryptography cffi pycparser \
     && rm -f /opt/ledgermq/lib/python3*/site-packages/zstandard/_cffi* \
     && find /opt/ledgermq -name '*.so' -exec strip --strip-debug {} +
 

@@ -19,7 +19,7 @@ import yaml
 from ledgermq import sync
 from ledgermq.dashboard.users import OPERATE, Users
 from ledgermq.remoting.acl.credentials import Credentials
-from tests.drill.kubernetes import CHART, CONTROL_PLANE, needs
+from tests.drill.kubernetes import CHART, CONTROL_PLANE, NO_ACCOUNTS, needs
 from tests.drill.kubernetes.control_plane import MACHINES, SERVICE_RANGE, control_plane
 from tests.drill.kubernetes.kubelet import Kubelet, is_ready
 from tests.interop.grpc_clients import PYTHON, grpc_client
@@ -383,7 +383,8 @@ def test_updates_and_drains_keep_the_majority(plane, kubelet):
 
 def test_leader_creates_a_missing_endpoint_slice(plane, kubelet):
     """Argo CD applies the output of `helm template`, without EndpointSlices."""
-    text = plane.output("helm", "template", "mq", str(CHART), "--values=-", stdin=json.dumps(QUICK))
+    values = json.dumps(NO_ACCOUNTS | QUICK)
+    text = plane.output("helm", "template", "mq", str(CHART), "--values=-", stdin=values)
     plane.create(*(o for o in yaml.safe_load_all(text) if o and o["kind"] != "EndpointSlice"))
     kubelet.wait_for_rollout()
     wait_until(lambda: "broker-leader" in plane.uids("endpointslices"), what="the EndpointSlice")
