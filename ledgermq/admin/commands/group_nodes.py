@@ -55,7 +55,9 @@ def _absent(leader: BrokerStatus, states: Collection[BrokerStatus]) -> dict[str,
     members = {peer for state in witnesses for peer in state.peers}
     linked = {peer for state in witnesses for peer in state.reached_at}
     if leader.node:
-        linked = members - {place.split()[0] for place in leader.unreachable}
+        # `unreachable` has only voters.
+        away = {place.split()[0] for place in leader.unreachable} | {*leader.learners} - linked
+        linked = members - away
     absent = sorted(members - {state.node for state in states})
     return {node: "SILENT" if node in linked else "DOWN" for node in absent}
 

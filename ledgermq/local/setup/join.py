@@ -231,4 +231,7 @@ def _tell_state(broker: BrokerConf) -> None:
         return
     for server, trouble in troubles.items():
         click.echo(printable(f"{server} {trouble}."))
-    click.echo("Join the other machines; a replacement needs `mqadmin replacePeer`.")
+    click.echo(
+        "Join the other machines; a replacement needs `mqadmin replacePeer`. If it still waits"
+        " then, /var/log/ledgermq/broker/broker.log names the reason."
+    )

@@ -269,8 +269,10 @@ async def test_group_status_shows_members_that_do_not_respond(name_server, broke
         "dLegerSelfId": "n0",
         "dLegerRole": "LEADER",
         "dLegerLastIndex": "10",
-        "dLegerMatchIndexes": "n1:-1 n2:7",
+        "dLegerMatchIndexes": "n1:-1 n2:7 n3:-1 n4:2",
         "dLegerUnreachable": "n1 at h:1",
+        "dLegerLearners": "n3 n4",
+        "dLegerReachedAt": "n2-h:2 n4-h:4",
     }
 
     piped = await mqadmin("groupStatus", "-n", name_server)
@@ -285,6 +287,8 @@ async def test_group_status_shows_members_that_do_not_respond(name_server, broke
     assert rows[1:] == [
         ["n1", "-", "DOWN", "-", "-", "-", "-", "-"],
         ["n2", "-", "SILENT", "-", "-", "-", "7", "3"],
+        ["n3", "-", "DOWN", "-", "-", "-", "-", "-"],
+        ["n4", "-", "SILENT", "-", "-", "-", "2", "8"],
     ]
     assert [row["node"] for row in as_json.json] == ["n0"]
     assert f"n1 of {GROUP} is down" in as_json.err

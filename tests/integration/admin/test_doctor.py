@@ -109,6 +109,10 @@ def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts)
             f"the broker address {LEADER} cannot be reached",
         ),
         ({"statuses": {LEADER: LOCKED, FOLLOWER: UP}}, f"the broker {LEADER} refuses this program"),
+        (
+            {"statuses": {LEADER: UP, FOLLOWER: PeerError(14, "this node cannot check users")}},
+            f"the broker {FOLLOWER} runs, but does not tell its state",
+        ),
         ({"silent": {"n2": LOCKED}}, "the name server n2 refuses this program"),
         ({"vip": {LEADER: GONE}}, f"the VIP port of the broker {LEADER} cannot be reached"),
         (
