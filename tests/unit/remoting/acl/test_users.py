@@ -151,8 +151,10 @@ def test_user_without_rules_gets_nothing() -> None:
     assert allowed == {
         Code.END_TRANSACTION, Code.VIEW_MESSAGE_BY_ID, Code.CHECK_CLIENT_CONFIG, Code.HEART_BEAT,
         Code.BATCH_ACK_MESSAGE, Code.UPDATE_AND_CREATE_TOPIC_LIST, Code.RELAY_HELLO,
-        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, Code.GET_GROUPS_TO_UPDATE,
+        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, Code.GET_GROUPS_TO_UPDATE, Code.FAIL_MESSAGES,
     }  # fmt: skip
+    failures = b'{"acks": [{"c": "G", "t": "T"}]}'
+    assert not is_allowed(guard, request(Code.FAIL_MESSAGES, {}, failures))
     named = b'{"groupConfigList": [{"groupName": "G"}]}'
     assert not is_allowed(guard, request(Code.GET_GROUPS_TO_UPDATE, {}, named))
     creator = guard_of(User(SHOP.access_key, SHOP.secret_key, rules=[allow("Group:G", "Create")]))
