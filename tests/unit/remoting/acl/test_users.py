@@ -151,7 +151,8 @@ def test_user_without_rules_gets_nothing() -> None:
     assert allowed == {
         Code.END_TRANSACTION, Code.VIEW_MESSAGE_BY_ID, Code.CHECK_CLIENT_CONFIG, Code.HEART_BEAT,
         Code.BATCH_ACK_MESSAGE, Code.UPDATE_AND_CREATE_TOPIC_LIST, Code.RELAY_HELLO,
-        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, Code.GET_GROUPS_TO_UPDATE, Code.FAIL_MESSAGES,
+        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, Code.GET_GROUPS_TO_UPDATE,
+        Code.FAIL_MESSAGES,
     }  # fmt: skip
     failures = b'{"acks": [{"c": "G", "t": "T"}]}'
     assert not is_allowed(guard, request(Code.FAIL_MESSAGES, {}, failures))
