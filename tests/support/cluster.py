@@ -372,8 +372,8 @@ class Cluster:
 
     def write_conf(self, node: Node) -> None:
         """Write the configuration that the node's next start gets."""
-        # The default is every address. Other hosts are network namespaces of the test.
-        values = {"bindAddress": HOST} if node.host == HOST else {}
+        # Other hosts are network namespaces of the test.
+        values = {"bindAddress": HOST if node.host == HOST else "0.0.0.0"}
         if node.role == "namesrv":
             values["listenPort"] = str(node.port)
             values |= {k: v for k, v in self._extra_conf.items() if k == "aclEnable"}
