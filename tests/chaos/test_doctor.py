@@ -225,8 +225,7 @@ def test_topics_and_consumers(tmp_path: Path) -> None:
              f"producers may not use the topic Orders on {GROUP}", 0),
             (f"updateTopicPerm -c RaftCluster -t Orders -p 2 {where}",
              f"consumers may not use the topic Orders on {GROUP}", 0),
-            (f"wipeWritePerm -b {GROUP} {where}",
-             f"producers may not use the topic Orders on {GROUP}", 1),
+            (f"wipeWritePerm -b {GROUP} {where}", "the cluster RaftCluster takes no messages", 0),
         ]  # fmt: skip
         for change, problem, repair in changes:
             if change:
