@@ -12,6 +12,7 @@ import pytest
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.app import BrokerApp
+from ledgermq.broker.delivery.transactions import open_transactions
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import decode_record, encode_properties
 from tests.support import until
@@ -122,8 +123,10 @@ def is_idle(group: Brokers) -> bool:
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_delayed_messages_and_transactions_are_delivered_once_and_on_time(
-    tmp_path: Path, seed: int
+    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The client stays connected, and leaves some transactions to the checks.
+    monkeypatch.setattr(open_transactions, "ASKED_AGAIN_MS", 3000)
     random = Random(seed)
     async with Brokers(tmp_path, nodes=3, **SETTINGS) as group:
         await group.create_topic("T")

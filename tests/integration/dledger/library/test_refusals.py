@@ -219,7 +219,7 @@ async def test_node_with_another_secret_is_refused(tmp_path, caplog):
     async with Nodes(tmp_path, secret_file=tmp_path / "right") as nodes:
         await nodes["c"].close()
         stranger = await nodes.open("c", secret_file=tmp_path / "wrong")
-        await until(lambda: "Make the files of secret_file equal" in caplog.text)
+        await until(lambda: "Make secret_file equal" in caplog.text)
         with pytest.raises(Unavailable):
             await stranger.submit(b"100", timeout=0.1)
         assert await nodes["a"].submit(b"1") == 1
