@@ -1,14 +1,17 @@
 """`ledgermq init`, and `ledgermq join` in a temporary folder with recorded commands."""
 
+import errno
 import os
 import pwd
 import re
 import ssl
+import tempfile
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
+from ledgermq.base import flush
 from ledgermq.client.profile import read_profile
 from ledgermq.local import cli
 from ledgermq.local.setup import join, service
@@ -155,6 +158,28 @@ def test_a_damaged_folder_gets_no_new_secrets(run, name):
     assert "Restore it from your backup" in run("init", "prod", code=1)
 
 
+@pytest.mark.parametrize("full_at", ["ca.pem", "n1.bundle", "operator.profile", "cluster.json"])
+def test_init_can_be_repeated_after_a_full_disk(run, monkeypatch, full_at):
+    def twice(*words: str) -> str:
+        with monkeypatch.context() as patch:
+            patch.setattr(flush, "replace_durably", replace_or_fail)
+            assert "No space left on device. Correct" in run("init", "prod", *words, code=1)
+        return run("init", "prod", *words)
+
+    def replace_or_fail(source: Path, target: Path) -> None:
+        if target.name == full_at:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        source.replace(target)
+
+    assert "1. Install ledgermq on each machine" in twice(*HOSTS)
+    handshake("n0", HOSTS[0])
+    full_at = full_at.replace("ca.pem", "n3.bundle")
+    said = twice(*HOSTS[:2], "new")
+    assert "replacePeer -b RaftNode00 -i n2 -p n3-new:20911" in said
+    assert "copy them again: operator.profile" in said
+    assert read_profile(Path("prod/operator.profile")).name_servers.endswith(";new:9876")
+
+
 class Machine:
     """The folders of `join`, with the commands that it has run as the service's user."""
 
@@ -232,6 +257,21 @@ def test_join_refuses_what_is_no_whole_bundle(run, machine):
         Path("wrong").write_bytes(data)
         assert "wrong is not a bundle" in run("join", "wrong", code=2)
     assert not machine.etc.exists()
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "place"),
+    [(tempfile, "NamedTemporaryFile", "a temporary file"), (flush, "flush_to_disk", "etc/ca.pem")],
+)
+def test_join_names_the_full_disk_and_can_be_repeated(run, machine, module, name, place):
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, name, fail)
+        assert re.search(f"{place}.*: No space left", run("join", "prod/n0.bundle", code=1))
+    run("join", "prod/n0.bundle")
+    assert machine.files() == files("n0")
 
 
 def test_a_failed_check_starts_nothing(run, machine):
