@@ -106,6 +106,7 @@ class Customers:
         wait_until(lambda: numbers(query)[0] >= 20, 60, "new reservations")
 
 
+@pytest.mark.timeout(700)
 def test_each_committed_order_is_handled_once(database, monkeypatch, capfd):
     """Two web processes and two workers run through all faults."""
 
@@ -167,7 +168,8 @@ def check_orders(admin, accepted):
     def status():
         return run("mqadmin", "brokerStatus", "-c", "RaftCluster")
 
-    wait_until(lambda: "open transactions" not in status(), 120, "the transaction checks")
+    # A new leader asks a rollback again for five minutes, because the sender is still connected.
+    wait_until(lambda: "open transactions" not in status(), 420, "the transaction checks")
     assert not re.search("(overruled|refused)Commits", status())
     wait_until(lambda: not any(queue.lag for queue in admin.lag("stock")), 90, "the backlog")
     orders = set(numbers("SELECT id FROM shop_order"))
