@@ -16,6 +16,8 @@ _STEP_BYTES = 8 << 20
 _LOW_BYTES = 4 << 20
 # A step starts this far behind the end, so that the next appends do not have to wait for it.
 _GUARD_BYTES = 2 << 20
+# Writes of this size, as in a catch-up, would wait longer for the zeros than they save.
+_BULK_BYTES = 768 << 10
 
 
 class ZeroAhead:
@@ -32,7 +34,7 @@ class ZeroAhead:
         self._executor = executor
         # Everything before this position is zeroed or written, within one segment.
         self._ready_to = 0
-        self._start = 0
+        self._start = self._end = 0
         self.is_paused = False
         self._running: Future[None] | None = None
 
@@ -43,11 +45,12 @@ class ZeroAhead:
 
     def after_write(self, end: int) -> None:
         """Begin the next step if few zeros are ahead of the log's new end."""
+        is_bulk, self._end = 0 < self._end <= end - _BULK_BYTES, end
         if self._running is not None:
             if not self._running.done():
                 return
             self._running = None
-        if self._ready_to - end >= _LOW_BYTES or self.is_paused:
+        if self._ready_to - end >= _LOW_BYTES or self.is_paused or is_bulk:
             return
         segment_end = end - end % self._segments.segment_bytes + self._segments.segment_bytes
         start = max(self._ready_to, end + _GUARD_BYTES)
