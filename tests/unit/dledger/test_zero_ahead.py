@@ -29,7 +29,7 @@ def blocks_bytes(folder: Path) -> int:
 def test_entries_written_over_zeros_are_intact(tmp_path: Path, pool: ThreadPoolExecutor) -> None:
     ledger = open_ledger(tmp_path, 16 * MIB)
     ledger.zero_ahead = ZeroAhead(ledger.data, pool)
-    bodies = [bytes([i]) * (900 << 10) for i in range(40)]
+    bodies = [bytes([i]) * ((600 if i % 5 else 900) << 10) for i in range(40)]
     for body in bodies:
         append(ledger, [body])
     ledger.truncate(30)
@@ -48,6 +48,19 @@ def test_new_segment_takes_little_space(tmp_path: Path, pool: ThreadPoolExecutor
     append(ledger, [b"x"])
     ledger.zero_ahead.settle()
     assert 8 * MIB <= blocks_bytes(tmp_path) <= 12 * MIB
+    ledger.close(0)
+
+
+def test_zeros_pause_during_bulk_writes(tmp_path: Path, pool: ThreadPoolExecutor) -> None:
+    ledger = open_ledger(tmp_path, 1 << 30)
+    ledger.zero_ahead = ZeroAhead(ledger.data, pool)
+    for _ in range(20):
+        append(ledger, [b"x" * MIB])
+    ledger.zero_ahead.settle()
+    assert blocks_bytes(tmp_path) < 21 * MIB
+    append(ledger, [b"x"])
+    pool.submit(int).result()
+    assert blocks_bytes(tmp_path) >= 28 * MIB
     ledger.close(0)
 
 

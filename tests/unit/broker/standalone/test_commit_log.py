@@ -154,7 +154,7 @@ def test_a_thread_writes_zeros_ahead(tmp_path: Path) -> None:
     log, _ = open_standalone(tmp_path, segment_bytes=16 * mib)
     with ThreadPoolExecutor(1) as pool:
         log.zero_ahead_in(pool)
-        placed = [p for i in range(40) for p in put(log, [bytes([i]) * (900 << 10)])]
+        placed = [p for i in range(60) for p in put(log, [bytes([i]) * (600 << 10)])]
         log.close()
     files = list((tmp_path / "commitlog").iterdir())
     assert sum(f.stat().st_blocks * 512 for f in files) > log.end_pos
