@@ -1,7 +1,10 @@
 """Compresses large bodies in a thread, and keeps the order of the sends meanwhile."""
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 
+from ledgermq.base.threads import start_thread
 from ledgermq.client.outgoing import Compress, Outgoing, compress_outgoing
 
 # The compression of less than this holds the event loop for less than 3 ms.
@@ -28,9 +31,13 @@ class Compressor:
         self.in_line += 1
         try:
             async with self._turn:
-                if is_large:
-                    await asyncio.to_thread(compress_outgoing, out, compress)
+                work, thread = partial(compress_outgoing, out, compress), None
+                # The loop's executor may be full of the program's own jobs, or shut down.
+                with suppress(OSError):
+                    thread = start_thread("ledgermq compression", work) if is_large else None
+                if thread is None:
+                    work()
                 else:
-                    compress_outgoing(out, compress)
+                    await asyncio.wrap_future(thread)
         finally:
             self.in_line -= 1

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 
 from ledgermq import Message
 from ledgermq.client.outgoing import compress_outgoing, prepare
@@ -30,3 +31,30 @@ async def test_sends_keep_their_order_while_a_thread_compresses(monkeypatch):
     assert line.in_line == 0
     off_loop = {size for size, thread in threads.items() if thread != threading.current_thread()}
     assert off_loop == {8 * STEP_BYTES, STEP_BYTES}
+
+
+async def compressed() -> bytes:
+    out = prepare(Message("T", b"x" * STEP_BYTES), "i")
+    await asyncio.wait_for(Compressor().compress(out, compress=True), 10)
+    return zlib.decompress(out.body)
+
+
+async def test_the_programs_own_jobs_in_threads_delay_no_send():
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    end = threading.Event()
+    job = asyncio.create_task(asyncio.to_thread(end.wait))
+    await asyncio.sleep(0)
+    try:
+        assert await compressed() == b"x" * STEP_BYTES
+    finally:
+        end.set()
+        await job
+
+
+async def test_the_loop_compresses_if_no_thread_can_start(monkeypatch):
+    def refuse(_thread):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        assert await compressed() == b"x" * STEP_BYTES
