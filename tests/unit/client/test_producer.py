@@ -65,6 +65,16 @@ class TestSend:
                 return
         pytest.fail(f"40 producers began at {first}")
 
+    @pytest.mark.parametrize("place", [{"key": "k"}, {"queue": MessageQueue("T", "RaftNode00", 1)}])
+    async def test_no_send_overtakes_one_that_awaits_the_first_connection(self, producer, place):
+        # As when a thread compresses some bodies: one send starts in each iteration of the loop.
+        sends = []
+        while len(sends) < 1000 and not (sends and sends[0].done()):
+            sends.append(asyncio.create_task(producer.send("T", b"x", timeout=30, **place)))
+            await asyncio.sleep(0)
+        offsets = [result.queue_offset for result in await asyncio.gather(*sends)]
+        assert offsets == list(range(len(sends)))
+
     async def test_sends_to_a_given_queue(self, producer):
         wanted = MessageQueue("T", "RaftNode00", 1)
         results = [await producer.send("T", b"x", queue=wanted) for _ in range(3)]
