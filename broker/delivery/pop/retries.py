@@ -34,9 +34,12 @@ _EXPIRIES: Final = PropertyName.EXPIRIES.encode()
 
 
 def to_retry(
-    group: SubscriptionGroupConfig, note: Popped, message: OutgoingRecord
+    group: SubscriptionGroupConfig, note: Popped, message: OutgoingRecord, offset_id: str = ""
 ) -> OutgoingRecord:
-    """Return the copy for the retry topic or, after too many retries, the dead-letter topic."""
+    """Return the copy for the retry topic or, after too many retries, the dead-letter topic.
+
+    A dead letter names the message by its `offset_id`, as one that a consumer sends back does.
+    """
     properties = decode_properties(message.properties)
     if message.topic != topics.retry_topic(group.group_name):
         properties.setdefault(PropertyName.FIRST_POP_TIME, str(note.handle.pop_ms))
@@ -51,7 +54,9 @@ def to_retry(
     properties.pop(PropertyName.EXPIRIES, None)
     if has_failed and history.failures > retry_limit(group.retry_max_times, terms.max_retries):
         message.topic = topics.dlq_topic(group.group_name)
-        evidence = {PropertyName.DLQ_ERROR: history.reason}
+        properties.pop(PropertyName.DELAY, None)
+        origin = properties.get(PropertyName.ORIGIN_MESSAGE_ID, offset_id)
+        evidence = {PropertyName.DLQ_ERROR: history.reason, PropertyName.ORIGIN_MESSAGE_ID: origin}
     else:
         message.topic = topics.pop_retry_topic(group.group_name, message.topic)
         evidence = {PropertyName.EXPIRIES: str(history.expiries or "")}

@@ -65,6 +65,20 @@ async def test_each_message_keeps_its_count_delay_and_error(tmp_path, unknown) -
     assert counts[RequestCode.FAIL_MESSAGES] < COUNT // 2
 
 
+async def test_a_dead_letter_names_its_origin_and_has_no_delay(tmp_path) -> None:
+    async def handle(message) -> None:
+        raise Reject("no")
+
+    async with opened(tmp_path) as shop:
+        await shop.producer.send("T", "late", delay_level=1)
+        async with running(shop.consumer(ordered=False), handle):
+            [letter] = await letters_of(shop.where)
+        async with Admin(shop.where) as admin:
+            origin = await admin.message(letter.message.properties["ORIGIN_MESSAGE_ID"])
+    assert (origin.topic, origin.msg_id) == ("T", letter.message.msg_id)
+    assert "DELAY" not in letter.message.properties
+
+
 async def test_renewed_and_repeated_failures_count_once_and_are_leased_ahead(tmp_path) -> None:
     async with opened(tmp_path) as shop, shop.consumer(ordered=False) as consumer:
         await (pops := consumer._pops).begin()
