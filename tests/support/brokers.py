@@ -268,11 +268,10 @@ async def start_name_server(
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
     config = NamesrvConfig(
         listen_port=port,
-        bind_address=HOST,
         kv_config_path=str(folder / "kvConfig.json"),
         acl_enable=acl,
         file=folder / "namesrv.conf",
-        **more,
+        **{"bind_address": HOST} | more,
     )
     server = NamesrvApp(config)
     await server.start()

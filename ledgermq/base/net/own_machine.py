@@ -17,8 +17,9 @@ log = logging.getLogger(__name__)
 Refusal = Callable[[asyncio.BaseTransport], str]
 
 HOW_TO_OPEN: Final = (
-    "Set up accounts (docs/security.md), or add the line bindAddress=0.0.0.0 to its configuration"
-    " file if every machine that reaches it may read and change everything"
+    "Set up accounts (docs/security.md). Or, if every machine that reaches it may read and change"
+    " everything, add the line bindAddress=0.0.0.0 to its configuration file, or start it with"
+    " BIND_ADDRESS=0.0.0.0"
 )
 _LOG_AGAIN_MS: Final = 60_000
 _LOOK_UP_S: Final = 3.0

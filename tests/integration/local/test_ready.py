@@ -123,6 +123,27 @@ async def test_a_waiting_name_server_is_only_alive(tmp_path: Path, proc: Path) -
     assert (trouble, if_alive) == ("serves no routes yet (waitSecondsForService)", "")
 
 
+@pytest.mark.parametrize("bound", [None, "0.0.0.0", "127.0.0.1", ""])
+async def test_a_closed_name_server_is_ready_only_beside_brokers_for_this_machine(
+    tmp_path: Path, proc: Path, bound: str | None
+) -> None:
+    registry = ProcessorRegistry()
+    keys = response(ResponseCode.SUCCESS, body=f"a=1\nbindAddress={bound}\nc=2\n".encode())
+    registry.add(RequestCode.GET_BROKER_CONFIG, lambda *_: keys)
+    broker = RemotingServer(registry, host="127.0.0.1")
+    [port] = await broker.start([0])
+    server = await start_name_server(tmp_path / "names", bind_address="")
+    show_process(proc, 1, "mqnamesrv", server.port)
+    if bound is not None:
+        show_process(proc, 2, "mqbroker", port)
+    _, trouble = await asyncio.to_thread(lambda: next(ready.states()))
+    _, if_alive = await asyncio.to_thread(lambda: next(ready.states(alive=True)))
+    await server.stop()
+    await broker.close()
+    expected = "refuses other machines" if bound in (None, "0.0.0.0") else ""
+    assert (trouble.partition(".")[0], if_alive) == (expected, "")
+
+
 async def test_slow_nodes_are_ready_while_commits_can_rely_on_them(
     tmp_path: Path, proc: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
