@@ -266,12 +266,13 @@ async def start_name_server(
     `more` are NamesrvConfig fields.
     """
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
+    more.setdefault("bind_address", HOST)
     config = NamesrvConfig(
         listen_port=port,
         kv_config_path=str(folder / "kvConfig.json"),
         acl_enable=acl,
         file=folder / "namesrv.conf",
-        **{"bind_address": HOST} | more,
+        **more,
     )
     server = NamesrvApp(config)
     await server.start()
