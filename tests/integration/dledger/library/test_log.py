@@ -65,7 +65,8 @@ async def test_snapshots_bound_the_log_and_fill_a_wiped_node(tmp_path):
             await asyncio.gather(*(nodes[leader].append(b"0") for _ in range(50)))
             newest = nodes[leader]._replica.server.snapshots
             await until(lambda n=newest: n.index > nodes[leader].status().applied_index - 50)
-        assert len(list((tmp_path / leader / "data").iterdir())) <= 2
+        # The leader looks again only after a second, if it has kept files for the new node.
+        await until(lambda: len(list((tmp_path / leader / "data").iterdir())) <= 2)
 
 
 @pytest.mark.thorough
