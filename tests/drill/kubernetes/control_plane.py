@@ -113,7 +113,7 @@ class ControlPlane:
 
     def output(self, *words, stdin=""):
         done = self.run(*words, stdin=stdin)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
     def kubectl(self, *words, stdin=""):
