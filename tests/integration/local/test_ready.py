@@ -14,6 +14,7 @@ from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.local import cli
 from ledgermq.local.machine import ready
+from ledgermq.process import refused_start
 from ledgermq.proxy.http2.server import GrpcServer
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
@@ -74,6 +75,16 @@ async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:
             "does not answer",
             "has no leader",
         ]
+
+
+@pytest.mark.usefixtures("proc")
+def test_a_refused_start_names_the_way_past_the_start_limit_of_systemd(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ROCKETMQ_LOG_HOME", str(tmp_path))
+    refused_start.save("mqbroker", "Add a line")
+    trouble = dict(ready.states())["mqbroker"]
+    assert "Add a line. Then start it again; with systemd, run systemctl reset-failed" in trouble
 
 
 async def test_follower_that_does_not_reach_the_other(tmp_path: Path, proc: Path) -> None:
