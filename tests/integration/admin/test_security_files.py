@@ -140,3 +140,5 @@ async def test_an_open_name_server_beside_brokers_with_accounts_is_a_finding(tmp
         monkeypatch.setattr(NamesrvConfig, "is_open", True)
         [finding] = await findings(address, **keys)
         assert f"anyone can change the routes at {address}" in str(finding)
+        # Brokers with file accounts have no inner credentials to copy.
+        assert "With file accounts, give them aclEnable=true" in str(finding)

@@ -33,7 +33,8 @@ def findings(tables: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
             "The brokers have accounts, but a broker without keys can register under their name,"
             " and then gets the messages of all producers",
             "these name servers have no innerClientAuthenticationCredentials",
-            "Copy that line from the brokers' files into theirs, and restart them one by one",
+            "Copy that line from the brokers' files into theirs, and restart them one by one. With"
+            " file accounts, give them aclEnable=true and the brokers' plain_acl.yml instead",
         )
 
 
