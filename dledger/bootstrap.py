@@ -76,7 +76,7 @@ class LogComparison:
                 what = "old log files that this node lacks"
             reason = (
                 f"{node} has {what}. Start this node without {self._names.recover}. If no leader"
-                f" is elected, restart {peer} with it"
+                f" is elected, restart {peer} with it, and then each node that refuses {peer}"
             )
             self._objections[peer] = (end.term, end.index, reason)
         if self._is_decided:

@@ -147,3 +147,46 @@ def test_bootstrap_is_advised_after_a_voter_loses_the_list_that_it_announced() -
         calm.wait(10 * S)
         assert calm.leader.replica.log.core.standing is Standing.DAMAGED
         assert asks_for_bootstrap(voter)
+
+
+@pytest.mark.parametrize("at_all", [False, True], ids=["alone", "and then at the others"])
+def test_bootstrap_at_a_learner_that_the_voters_do_not_know(at_all: bool) -> None:
+    with calm_group(sync_flush=False) as calm:
+        (voter, learner), world = calm.followers, calm.group.world
+        advance(calm, None, learner)
+        calm.wait(2 * S)
+        acknowledged(calm)
+        learner.end()
+        world.net.cut(calm.leader.name, voter.name)
+        advance(calm, learner, None)
+        learner.start()
+        assert world.run_until(lambda: learner.id in learner.replica.log.core.group[1], 1 * S)
+        _lose_power(Trouble(calm.group, calm.group.rng), calm.leader, Loss.LOST)
+        learner.end()
+        world.net.reset(calm.leader.name, voter.name)
+        world.net.heal()
+        calm.leader.start()
+        learner.start()
+        assert world.run_until(lambda: asks_for_bootstrap(voter), 10 * S)
+        assert all(learner.id not in m.replica.log.members.now for m in (voter, calm.leader))
+        assert learner.replica.log.core.last_index > voter.replica.log.core.last_index
+        learner.end()
+        learner.start(bootstrap=True)
+        for other in (voter, calm.leader) if at_all else ():
+            other.end()
+            other.start(bootstrap=True)
+        assert world.run_until(lambda: learner.ready, 10 * S)
+        calm.run.converge()
+
+
+def test_removed_node_with_bootstrap_stays_outside() -> None:
+    with calm_group() as calm:
+        removed, terms = calm.followers[0], calm.terms
+        advance(calm, None, removed)
+        calm.wait(2 * S)
+        removed.end()
+        removed.start(bootstrap=True, force=True)
+        calm.wait(5 * S)
+        assert removed.replica.log.members.is_removed
+        assert calm.terms == terms
+        acknowledged(calm)

@@ -287,6 +287,24 @@ def test_only_current_members_may_connect(
     assert found is None if refusal is None else found is not None and refusal in found.reason
 
 
+@pytest.mark.parametrize(
+    ("index", "store", "names", "is_accepted"),
+    [
+        pytest.param(9, "first", "n0 n1 n7", True, id="added by a newer list"),
+        pytest.param(5, "first", "n0 n1 n7", False, id="with no newer list"),
+        pytest.param(9, "other", "n0 n1 n7", False, id="of another incarnation"),
+        pytest.param(9, "first", "n1 n7", False, id="without this node"),
+    ],
+)
+def test_unknown_node_that_bootstraps(
+    index: int, store: str, names: str, is_accepted: bool
+) -> None:
+    file = a_list(-1, -1, *names.split())
+    hello = hello_of("n7", a_list(index, 1, "n0", "n1", "n7", n1=store).applied_to(file))
+    hello = replace(hello, boot_id=f"{hello.boot_id}+at:h7:1")
+    assert (peers("n0", LISTED)._check(hello, Wire(nothing, nothing, 0)) is None) is is_accepted
+
+
 def test_member_may_connect_before_this_node_connects_to_it() -> None:
     hello = hello_of("n1", LISTED, "first")
     assert peers("n0", LISTED)._answer(hello, "127.0.0.1").receiver == "n1"
@@ -342,7 +360,7 @@ def peers(
 ) -> Peers:
     """Return the connections of a node whose log has committed this list."""
     voters, learners = members.group
-    log = LogView(((1, members.index + 1),) if members.is_logged else ())
+    log = LogView(((1, members.index + 1),) if members.index >= 0 else ())
     config = RaftConfig(NodeId(name), voters, names=BROKER_NAMES)
     core = RaftCore(config, Random(1), 0, term=1, log=log, commit=members.index, store=store_id)
     core.step(0, GroupChanged(voters, learners, members.index, members.binding))
