@@ -152,16 +152,31 @@ def slow_sync_and_cut(t: Trouble) -> bool:
     return True
 
 
-def kill_with_slow_links(t: Trouble) -> bool:
+def kill_with_slow_links(t: Trouble, low_us: int = 20 * MS) -> bool:
     """Kill the leader while links are slow, so that several followers become candidates."""
     leader = t.group.leader()
     if leader is None:
         return False
     net = t.group.world.net
-    net.set_latency(20 * MS, 90 * MS)
+    net.set_latency(low_us, 90 * MS)
     restart(t, leader)
     t.later((2 * S, 3 * S), lambda: net.set_latency(*t.group.settings.latency_us))
     return True
+
+
+def kill_between_rivals(t: Trouble) -> bool:
+    """Kill the leader while links are slow, and the first two candidates cannot reach each other.
+
+    Otherwise one of them gives way to the other before both have the pre-votes of a majority.
+    """
+    leader, net = t.group.leader(), t.group.world.net
+    if leader is None:
+        return False
+    first, second, *_ = (m.name for m in t.group.all if m is not leader)
+    net.partition([first], [second])
+    t.tell(first, f"is cut off from {second}")
+    t.later((2 * S, 3 * S), lambda: (net.heal(first, second), net.heal(second, first)))
+    return kill_with_slow_links(t, low_us=80 * MS)
 
 
 def transfer_in_silence(t: Trouble) -> bool:

@@ -122,9 +122,13 @@ BEFORE_HOLDS = [
     Found(0x134668D94059, "simulation: a full disk had no room to reopen a transaction"),
     Found(0x326747E17E4D, "simulation: a store with an unread damaged entry was moved"),
 ]
-# Add a new seed here.
-FOUND = [
+# In the runs of these seeds, no fault cuts the first two candidates off from each other.
+BEFORE_RIVALS = [
     *BEFORE_HOLDS,
     Found(0x14983B767719, "offsets took the last room of all disks, so no node could lead"),
     Found(0xD1, "simulation: the second survivor of five nodes needs --bootstrap too"),
+]
+# Add a new seed here.
+FOUND = [
+    *BEFORE_RIVALS,
 ]

@@ -10,6 +10,7 @@ from . import faults_disk as disk
 from . import faults_network as network
 from . import faults_process as process
 from .faults import Trouble, widen
+from .run_settings import has_rivals
 from .tearing import tear_append
 
 if TYPE_CHECKING:
@@ -96,6 +97,10 @@ class Nemesis:
         net.set_latency(*settings.latency_us)
         net.frame_loss = settings.frame_loss
         net.frame_duplication = settings.frame_duplication
+        # This fault comes first, because it needs most nodes, with equal logs.
+        is_due = has_rivals(self._group.seed, settings.nodes)
+        if is_due and process.kill_between_rivals(self._trouble):
+            self._group.faults["kill between rivals"] += 1
         self._later()
 
     def _later(self) -> None:

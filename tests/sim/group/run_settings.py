@@ -8,6 +8,7 @@ from .found import (
     BEFORE_KEYS,
     BEFORE_LIMITS,
     BEFORE_MOVES,
+    BEFORE_RIVALS,
     BEFORE_SLOW_SENDERS,
     BEFORE_SWITCHES,
     EARLY,
@@ -155,6 +156,12 @@ def has_slow_senders(seed: int) -> bool:
 def has_holds(seed: int) -> bool:
     """Return whether unread messages keep their log files: in six of seven runs."""
     return seed % 7 != 6 and all(found.seed != seed for found in BEFORE_HOLDS)
+
+
+def has_rivals(seed: int, nodes: int) -> bool:
+    """Return whether candidates are cut off from each other: only five nodes have other voters."""
+    is_chosen = nodes == 5 and seed not in _BEFORE_LIMITS
+    return is_chosen and all(found.seed != seed for found in BEFORE_RIVALS)
 
 
 def has_archive(seed: int) -> bool:
