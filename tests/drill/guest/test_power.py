@@ -32,7 +32,7 @@ CUTS = (1, ()), (400, (3,))
 # Small files, so that cuts meet new ones.
 SETTINGS = f"""brokerIP1={ADDRESS} mappedFileSizeCommitLog=262144 maxMessageSize=131072
     mappedFileSizeConsumeQueue=6000 maxHashSlotNum=500 maxIndexNum=2000
-    autoCreateTopicEnable=false"""
+    autoCreateTopicEnable=false bindAddress=0.0.0.0"""
 GROUP = """brokerClusterName=of-group enableDLegerCommitLog=true dLegerGroup=RaftNode00
     electionTimeoutMinMs=2000 electionTimeoutMaxMs=3000
     dLegerPeers=n0-127.0.0.1:40911;n1-127.0.0.1:40912;n2-127.0.0.1:40913"""
@@ -127,7 +127,7 @@ def powered(guest, drives, folder, syncs=0):
         guest.write(f"/run/{node}.conf", "\n".join(keys.split()))
         guest.run(f"mount --mkdir /dev/vd{letter} /mnt/run/disks/{node}")
     guest.write("/run/brokers.py", Path(__file__).with_name("brokers.py").read_text())
-    env = os.environ | {"HOME": str(folder)}
+    env = os.environ | {"HOME": str(folder), "BIND_ADDRESS": "0.0.0.0"}
     with subprocess.Popen([sys.executable, "-m", "ledgermq.namesrv"], env=env) as name_server:
         try:
             python = "chroot /mnt /opt/ledgermq/bin/python"
