@@ -6,6 +6,7 @@ from collections.abc import Callable
 from ledgermq.base.override import override
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
 from ledgermq.broker.key_index.record_keys import ITERATION_BYTES, RecordKeys, read_entry_keys
+from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import EntryBatch
@@ -31,6 +32,11 @@ class GroupFeed(Feed):
     @override
     def begin_pos(self) -> int:
         return self._log.begin.pos + entry.HEADER_BYTES
+
+    @property
+    @override
+    def is_filling(self) -> bool:
+        return self._log.core.standing is not Standing.MEMBER
 
     @override
     async def records(self, pos: int, end: int) -> tuple[Records, int]:

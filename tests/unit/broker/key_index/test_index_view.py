@@ -50,7 +50,7 @@ class ListFeed:
         self.chunk = 5
         self.asked: list[int] = []
         self.failures: list[Exception] = []
-        self.is_stuck = False
+        self.is_stuck = self.is_filling = False
 
     @property
     def end(self) -> int:
@@ -122,6 +122,19 @@ async def test_records_are_indexed_without_queries(start: Open) -> None:
     view.applied_to(feed.end)
     await until(lambda: view.position == feed.end)
     assert feed.asked == list(range(100, feed.end, 50)), "each chunk once"
+
+
+async def test_a_node_that_is_filled_indexes_only_for_queries(start: Open) -> None:
+    feed = ListFeed([record(f"k{n}") for n in range(40)])
+    feed.is_filling = True
+    view = await start(feed)
+    view.applied_to(300)
+    await asyncio.sleep(0.02)
+    assert not feed.asked
+    assert await found(view, "k19") == [290]
+    view.applied_to(feed.end)
+    feed.is_filling = False
+    await until(lambda: view.position == feed.end)
 
 
 @pytest.mark.parametrize("turns", range(5))
