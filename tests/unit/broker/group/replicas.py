@@ -22,6 +22,7 @@ from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.errors import DamagedError
 from ledgermq.dledger.host import Host
+from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft.disks import DiskReport
 from ledgermq.dledger.raft.events import DiskMeasured
 from ledgermq.dledger.store import entry
@@ -47,6 +48,7 @@ class FakeLog:
         self.snapshots = SnapshotStore(folder / "snapshot", self.host.disk)
         self.begin = Begin(0, 0, -1, 0)
         self.early_begin = 0
+        self.core = SimpleNamespace(standing=Standing.MEMBER)
         self.stopped = False
         self.data = bytearray()
         self.places: list[tuple[int, int]] = []
