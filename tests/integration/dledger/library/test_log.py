@@ -20,7 +20,7 @@ async def test_burst_at_a_follower_is_stored_once_and_in_order(tmp_path):
     bodies = [b"", b"\xffmembers[]", bytes(4 << 20), *(b"%d" % n for n in range(5000))]
     async with Nodes(tmp_path, None) as nodes:
         _, one, other = (nodes[name] for name in await nodes.roles())
-        indexes = await asyncio.gather(*map(one.append, bodies))
+        indexes = await asyncio.gather(*(one.append(body, timeout=120) for body in bodies))
         await other.sync()
         found = [(entry.index, entry.data) async for entry in other.entries()]
         assert found == list(zip(indexes, bodies, strict=True))
