@@ -10,6 +10,7 @@ from typing import Any, cast
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.group.feed import GroupFeed
 from ledgermq.broker.key_index import index_view, key_index
 from ledgermq.broker.key_index.index_file import IndexFile, Shape
@@ -157,14 +158,15 @@ async def test_query_stops_waiting_after_a_timeout(
     start: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(index_view, "_QUERY_WAIT_S", 0.01)
-    feed = ListFeed([record("k")])
+    feed = ListFeed([record("old")])
     view = await start(feed)
-    feed.is_stuck = True
     view.applied_to(feed.end)
-    assert await found(view, "k") == []
-    feed.is_stuck = False
     await until(lambda: view.position == feed.end)
-    assert await found(view, "k") == [100]
+    feed.is_stuck = True
+    view.applied_to(feed.end + 1)
+    assert await found(view, "old") == [100]
+    with pytest.raises(PeerError, match="behind the log"):
+        await found(view, "new")
 
 
 async def test_unreadable_records_are_skipped_and_logged(
