@@ -104,7 +104,8 @@ class RetentionBase:
         action, last = decide(self._config, m), self._action
         has_grown = self._grown_pos > self._surveyed_pos
         is_watched = is_regular and bool(m.is_near or last.warnings)
-        if not (action.files or m.needed_bytes or last.refusals.holds or has_grown or is_watched):
+        was_short = last.refusals.holds or last.hands_over
+        if not (action.files or m.needed_bytes or was_short or has_grown or is_watched):
             self._action = last._replace(waits_for_archive=action.waits_for_archive)
             return action
         unread = Unread()

@@ -89,7 +89,7 @@ async def test_doctor_names_a_failed_append_until_a_new_file_works(
 
 
 @pytest.mark.parametrize("is_held", [True, False])
-async def test_a_leader_whose_disk_alone_needs_room_hands_over_only_instead_of_refusing(
+async def test_a_leader_whose_disk_alone_needs_room_hands_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_held: bool
 ) -> None:
     settings = {"clean_resource_interval_ms": 10, "mapped_file_size_commit_log": 1 << 16}
@@ -101,13 +101,10 @@ async def test_a_leader_whose_disk_alone_needs_room_hands_over_only_instead_of_r
             await group.send("T", bytes(40_000))
         old = await group.leader()
         await until(lambda: disk_percents(old.log) == (20, 20))
-        await old.node.create_group(SubscriptionGroupConfig(group_name="mail"))
-        await old.node.put_offsets({("mail", "T", 0): 0 if is_held else 3})
+        if is_held:
+            await old.node.create_group(SubscriptionGroupConfig(group_name="mail"))
+            await old.node.put_offsets({("mail", "T", 0): 0})
         monkeypatch.setattr(old.engine.gauge, "_read", partial(disk_at, 0.87))
-        if not is_held:
-            await until(lambda: old.reader.min_offset("T", 0) == 2, what="the removal")
-            assert (await group.send("T"), await group.leader()) == (3, old)
-            return
         new = await group.leader(other_than=old)
         await until(lambda: disk_percents(new.log) == (87, 20))
         assert (await group.send("T"), new.metadata.log_begin) == (3, 0)

@@ -153,6 +153,26 @@ def test_a_full_disk_of_the_majority_refuses_all_sends_only_for_a_hold(is_full: 
         assert decide(CONFIG, m).refusals.is_total == (is_full and bool(holds))
 
 
+@pytest.mark.parametrize(
+    ("log_percent", "followers_percent", "hands_over"),
+    [
+        pytest.param(9, 9, True, id="other files fill the disk"),
+        pytest.param(70, 72, True, id="even beside a large log"),
+        pytest.param(80, 25, False, id="the disk is smaller"),
+        pytest.param(9, 76, False, id="the followers have little room"),
+    ],
+)
+def test_an_early_removal_waits_for_a_hand_over(
+    log_percent: int, followers_percent: int, hands_over: bool
+) -> None:
+    majority = DiskReport(percent=followers_percent)
+    m = measured([1] * log_percent, excess=2)._replace(majority=majority)
+    first = decide(CONFIG, m)
+    assert (first.hands_over, first.files) == (hands_over, 0 if hands_over else 2)
+    later = decide(CONFIG, m._replace(steady_ms=3000, shortage=first.shortage))
+    assert (later.files, later.refusals.topics) == (2, set())
+
+
 @pytest.mark.parametrize(("notes", "warns", "closes"), [(60, 0, 0), (70, 1, 0), (86, 1, 1)])
 def test_the_notes_of_a_drain_must_fit(notes: int, warns: int, closes: int) -> None:
     heavy, light = hold(0, 1, note_bytes=notes * GIB), hold(29, 0, "Mails", note_bytes=1000)
