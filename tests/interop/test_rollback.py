@@ -16,7 +16,7 @@ from tests.support import wait_until
 from tests.support.brokers import CLUSTER
 from tests.support.cluster import HOST, Cluster, PythonLauncher, group_address
 from tests.support.ports import reserve_port
-from tests.support.releases import RELEASES
+from tests.support.releases import PEERS
 from tests.support.steady_load import consuming, transacting
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
@@ -50,7 +50,7 @@ def checked_transactions(cluster):
     assert len(committed) > 20
 
 
-@pytest.mark.parametrize("launcher", RELEASES[-1:], indirect=True)
+@pytest.mark.parametrize("launcher", PEERS, indirect=True)
 def test_nothing_is_lost_or_reordered(tmp_path, launcher):  # noqa: F811
     def bodies(event):
         return [one["body"] for one in list(grpc.report.events) if one["event"] == event]
