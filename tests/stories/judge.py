@@ -106,7 +106,7 @@ class Judge:
         """Give the model the waiting retries and the dead letters of a consumer group."""
         progress, lags = self._model.progress[group], await self._admin.lag(own(group))
         retries = (one for one in lags if one.lag and one.queue.topic.startswith("%RETRY%"))
-        progress.returned = {*await _read({q.queue: range(q.committed, q.end) for q in retries})}
+        progress.returned = await _read({q.queue: range(q.committed, q.end) for q in retries})
         letters = await self._admin.dead_letters(own(group), max=1000)
         bodies = Counter(letter.message.body.decode() for letter in letters)
         progress.dead = bodies - self.old_letters[group]

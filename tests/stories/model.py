@@ -99,7 +99,7 @@ class Progress:
         since_s: it wants the messages of each subscription that were sent from then on.
         handled: bodies, in the order in which their handlers succeeded; `times_s` has the times.
         failed: the bodies for which a handler has failed; only these may be dead letters.
-        returned: the bodies that were seen in the lag of its retry topics.
+        returned: how often each body was seen in the lag of its retry topics.
         dead: its dead letters that were not redelivered.
         not_before_s: it must get no message that was in its topic before then.
         moved: the topics of its last reset. In those that it adds later, its start applies.
@@ -109,7 +109,7 @@ class Progress:
     since_s: dict[Step, float] = field(default_factory=dict)
     handled: list[str] = field(default_factory=list)
     failed: set[str] = field(default_factory=set)
-    returned: set[str] = field(default_factory=set)
+    returned: Counter[str] = field(default_factory=Counter)
     times_s: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     dead: Counter[str] = field(default_factory=Counter)
     not_before_s: float = -math.inf

@@ -11,7 +11,6 @@ import signal
 import sys
 import time
 import traceback
-from collections import Counter
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
@@ -293,7 +292,7 @@ class Player:
         await self._judge.judge()
         old, group = self._model.progress[name], self._story.groups[name]
         self._judge.old_letters[name] += old.dead
-        left_over = old.left_over + Counter(old.returned)
+        left_over = old.left_over + old.returned
         if self._model.took("crash") or self._model.took("send", fate="down"):  # they are leased
             left_over.update(one.body for one in self._model.sent if group.wants(one.step))
         self._before_replay = old

@@ -105,7 +105,7 @@ def test_only_a_member_that_polls_may_leave_a_returned_message(kind: str, awaite
     model = Model(steps[0])
     model.story = Story(steps)
     model.sent = [Sent(steps[4], body, None, 0, queue="q") for body in "12"]
-    model.progress["g"] = Progress({steps[2]: 0}, failed={"1", "2"}, returned={"1"})
+    model.progress["g"] = Progress({steps[2]: 0}, failed={"1", "2"}, returned=Counter("1"))
     assert model.awaited() == {"g": [*awaited]}
 
 
