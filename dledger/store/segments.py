@@ -31,6 +31,8 @@ _KEPT_OPEN = 64
 # The files of a log take one in so many of the descriptors that the process may have.
 OPEN_SHARE = 8
 
+Freeing = Callable[[int], AbstractContextManager[object]]
+
 
 class Segments:
     """Sparse files of `segment_bytes` each in one folder.
@@ -41,7 +43,8 @@ class Segments:
         threads: threads that free the space of removed files, which takes a second for a GiB on
             some disks. Without them it is freed immediately. Shut them down before `close`.
         on_failed_append: gets the error of each append that has found no room.
-        freeing: returns a context for each call that frees a removed file, from its size.
+        freeing: returns a context for each call that frees a file of `drop_below`, from its size.
+            The newest files do not count, because they may have no content that could be freed.
     """
 
     def __init__(
@@ -81,10 +84,10 @@ class Segments:
         # Start offsets of the files that had their full size when they were opened.
         self.whole: set[int] = set()
         self.threads: Executor | None = None
-        self.freeing: Callable[[int], AbstractContextManager[object]] = nullcontext
+        self.freeing: Freeing = nullcontext
         self.on_failed_append: Callable[[Exception], None] = lambda _error: None
         # Descriptors of removed files: those that still take space, and those that are empty.
-        self._to_empty: deque[int] = deque()
+        self._to_empty: deque[tuple[int, Freeing]] = deque()
         self._dropped: deque[int] = deque()
         self._dirty: set[int] = set()
         # A file was created whose name may not be on disk yet.
@@ -248,11 +251,11 @@ class Segments:
 
     def drop_from(self, base: int) -> None:
         """Remove the files that start at `base` or later, in descending order."""
-        self._drop([b for b in reversed(self.bases) if b >= base])
+        self._drop([b for b in reversed(self.bases) if b >= base], nullcontext)
 
     def drop_below(self, base: int) -> None:
         """Remove the files that start before `base`, in ascending order."""
-        self._drop([b for b in self.bases if b < base])
+        self._drop([b for b in self.bases if b < base], self.freeing)
 
     def move_out(self, base: int, folder: Path) -> None:
         """Move a file into another folder of its file system; the caller syncs both folders."""
@@ -262,7 +265,7 @@ class Segments:
         if base in self._fds:
             self._dropped.append(self._fds.pop(base))
 
-    def _drop(self, bases: list[int]) -> None:
+    def _drop(self, bases: list[int], freeing: Freeing) -> None:
         """Remove files, in this order.
 
         They are emptied after the removal of their names is synced: a loss of power must not bring
@@ -276,7 +279,7 @@ class Segments:
             self.disk.remove(self.path_of(base))
         # Even without files to remove: an earlier process may have been killed before this sync.
         self.disk.sync_folder(self.folder)
-        self._to_empty += removed
+        self._to_empty += [(fd, freeing) for fd in removed]
         if self.threads is None:
             self._empty_dropped()
         elif removed:
@@ -289,8 +292,8 @@ class Segments:
         """Free the space of removed files. May run in several threads."""
         with suppress(IndexError):
             while True:
-                fd = self._to_empty.popleft()
-                with self.freeing(self.segment_bytes):
+                fd, freeing = self._to_empty.popleft()
+                with freeing(self.segment_bytes):
                     self.disk.truncate(fd, 0)
                 # Only now may it be closed: the system can reuse a closed descriptor at any time.
                 self._dropped.append(fd)
@@ -386,7 +389,7 @@ class Segments:
 
     def close(self) -> None:
         """Close the files."""
-        for fd in (*self._fds.values(), *self._to_empty, *self._dropped):
+        for fd in (*self._fds.values(), *(fd for fd, _ in self._to_empty), *self._dropped):
             self.disk.close(fd)
         for closed in (self._bases, self._fds, self._to_empty, self._dropped):
             closed.clear()

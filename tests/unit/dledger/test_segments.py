@@ -3,6 +3,7 @@
 import errno
 import os
 import platform
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -363,3 +364,16 @@ def test_a_file_stays_open_while_a_thread_reads_it(tmp_path: Path, monkeypatch) 
     disk.fail("pread", when=write_others)
     assert s.read(0, 5) == b"first"
     s.close()
+
+
+def test_only_the_removal_of_old_files_is_expected_to_free_space(tmp_path: Path) -> None:
+    """A cut may remove nearly empty files, and a full disk would then seem to keep their space."""
+    sizes = []
+    with closing(Segments(tmp_path, SIZE)) as files:
+        files.freeing = lambda size: nullcontext(sizes.append(size))
+        for base in range(0, 4 * SIZE, SIZE):
+            files.write(base, b"x")
+        files.drop_from(2 * SIZE)
+        assert not sizes
+        files.drop_below(SIZE)
+        assert (sizes, files.bases) == ([SIZE], [SIZE])
