@@ -72,7 +72,11 @@ class Deploy(AsyncExitStack):
         member = await make("G", topics, self.where, sql=text, start=start, **options).start()
         self.callback(asyncio.create_task(member.run(handle)).cancel)
         self.push_async_callback(member.close)
+        await until(self._has_asked)  # the first filter whose member asks counts as the oldest
         return member
+
+    async def _has_asked(self) -> bool:
+        return bool((await self.brokers.leader()).clients.asking_selectors("G", "T"))
 
     async def send(self, tags: str) -> list[str]:
         """Send each tag to each queue; return the bodies."""

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -257,15 +258,17 @@ async def test_a_replay_loses_nothing_with_its_leader(tmp_path):
             await producer.send_many("T", bodies)
             await drain(SimpleConsumer("cg", "T", where, concurrency=1), reject)
             leader = await group.leader()
+            retries = partial(leader.reader.max_offset, "%RETRY%cg_T", 0)
+            returned = retries()  # on a busy machine, the worker returns prefetched messages
             replaying = asyncio.create_task(admin.replay_dead_letters("cg"))
-            while leader.reader.max_offset("%RETRY%cg_T", 0) < 500:  # noqa: ASYNC110 (at once)
+            while retries() < returned + 500:  # noqa: ASYNC110 (at once)
                 await asyncio.sleep(0)
             assert not replaying.done()
             await group.crash(leader.config.dleger_self_id)
             await asyncio.gather(replaying, return_exceptions=True)
             await until(is_replayed)
         letters = [one.body for one in await pull_all(group, "%DLQ%cg")]
-        copies = [one.body for one in await pull_all(group, "%RETRY%cg_T")]
+        copies = [one.body for one in await pull_all(group, "%RETRY%cg_T")][returned:]
     assert sorted(letters) == sorted(bodies)
     assert list(dict.fromkeys(copies)) == letters
     assert len(copies) <= len(bodies) + 256
