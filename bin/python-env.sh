@@ -141,12 +141,12 @@ fail_no_python() {
 # --- the installation ---------------------------------------------------------------------------
 
 # fingerprint: prints a checksum of the sources. File times do not work: an unpacked archive has
-# files older than the stamp. Guides edit conf/*.xml, which the scripts read from the checkout.
+# files older than the stamp. Users edit the files in conf/, which are read from the checkout.
 fingerprint() (
     cd "$root" || exit 1
     find -L pyproject.toml tests/constraints*.txt hatch_build.py ledgermq \
-        -name __pycache__ -prune -o -type f ! -name '*.so' ! -name '*.xml' -exec cksum {} + |
-        LC_ALL=C sort | cksum
+        \( -name __pycache__ -o -path ledgermq/conf \) -prune -o \
+        -type f ! -name '*.so' -exec cksum {} + | LC_ALL=C sort | cksum
 )
 
 # has_compiler: true if the C extensions can be built with this environment's Python.

@@ -1,6 +1,7 @@
 """The command lines of RocketMQ's guides, unchanged except for the ports."""
 
 import re
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -142,6 +143,20 @@ def test_a_group_of_brokers_and_the_quickstart(
 def test_fast_try_at_the_path_of_the_guides(fast_try: FastTry) -> None:
     fast_try.script = ROOT / "bin" / "dledger" / "fast-try.sh"
     assert "RaftNode00" in fast_try("start").stdout
+
+
+def test_an_edited_configuration_needs_no_installation(shell: Shell, tmp_path: Path) -> None:
+    from tests.drill.fast_try import copy_of_the_tree
+
+    root = copy_of_the_tree(tmp_path / "copy")
+
+    def fingerprint_after(edit: str) -> bytes:
+        script = f"{edit}; root=$PWD; . bin/python-env.sh; fingerprint"
+        return subprocess.check_output(["sh", "-c", script], cwd=root, env=shell.env)
+
+    before = fingerprint_after("true")
+    assert fingerprint_after("echo bindAddress=0.0.0.0 >>conf/broker.conf") == before
+    assert fingerprint_after("echo >>broker/app.py") != before
 
 
 def test_uses_the_log_folder_of_the_logback_file(
