@@ -141,7 +141,7 @@ def why_closed(config: BrokerConfig, place: Place, machine: Machine) -> str:
         if host := next(filter(machine.is_elsewhere, hosts), None):
             return (
                 f"{place(name)}: {_KEYS[name].name} names {host}, another machine, but this broker"
-                f" would serve only its own. {HOW_TO_OPEN}"
+                f" would serve only its own. {HOW_TO_OPEN}. Its name servers need the same"
             )
     return ""
 
