@@ -48,9 +48,9 @@ from ledgermq.local.draining import Draining
 from ledgermq.local.faults import healing, network, signals, targets
 from ledgermq.local.faults.fault import AsyncFault, Fault
 from ledgermq.local.faults.proxying import verify
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.local.toxiproxy.link_map import LinkMap
 from ledgermq.local.toxiproxy.program import find_toxiproxy
+from ledgermq.tooling.waiting import wait_for
 
 __all__ = ["AsyncFault", "Cluster", "Fault", "SyncCluster", "TrialError", "cluster", "drain"]
 

@@ -15,10 +15,10 @@ All methods block; in a coroutine use `asyncio.to_thread`. `Settings` has the de
 the folder and additional lines of configuration. Errors are `TrialError`, with the ends of the logs
 where a process has ended. The processes survive the program unless `stop` is called.
 
-Each folder has one job. `machine` handles processes and ports, and `toxiproxy` that server.
-`cluster` lays out, starts and watches a cluster, with or without proxies. `faults` breaks it, and
-`load` sends checked messages. `commands` has the commands, and `chaos` the runs with a report.
-`drill` tests the failover of any cluster, and `setup` deploys one on other machines.
+Each folder has one job. `machine` has ports and temporary folders, and `toxiproxy` that server.
+`cluster` lays out, starts and watches a cluster, with or without proxies, and `faults` breaks it.
+`commands` has the commands, and `chaos` the runs with a report. The checked load and the report are
+in `ledgermq.tooling`.
 """
 
 from .cluster import Cluster, Killed

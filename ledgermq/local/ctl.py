@@ -16,10 +16,11 @@ from pathlib import Path
 
 from ledgermq.base.net.addresses import split_name_servers
 from ledgermq.remoting.acl.access import Access
+from ledgermq.tooling import processes
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.servers import NameServer
 
 from .errors import NotRunningError, TrialError, WrongArgumentError
-from .machine import processes
-from .machine.servers import NameServer
 
 # A closed connection can occupy the port for up to a minute; the start waits for it.
 START_TIMEOUT_S = 120.0
@@ -245,7 +246,7 @@ def main() -> None:
     except NotRunningError as e:
         _say(str(e))
         sys.exit(e.exit_code)
-    except TrialError as e:
+    except CommandError as e:
         sys.stderr.write(f"{e}\n")
         sys.exit(e.exit_code)
     except KeyboardInterrupt:

@@ -1,12 +1,10 @@
-"""Errors of commands on this machine's processes; each has its exit code."""
+"""Errors of the clusters on this machine; each has its exit code."""
 
-from ledgermq.base.errors import CallerError
+from ledgermq.tooling.errors import CommandError
 
 
-class TrialError(CallerError):
-    """A command failed; the text has lines with cause, place and next step."""
-
-    exit_code = 1
+class TrialError(CommandError):
+    """A local cluster or a test's cluster failed; the text has cause, place and next step."""
 
 
 class WrongArgumentError(TrialError):

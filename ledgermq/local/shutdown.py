@@ -5,7 +5,7 @@ import signal
 import sys
 from collections.abc import Sequence
 
-from .machine.processes import pids_of
+from ledgermq.tooling.processes import pids_of
 
 _NOT_RUNNING = 255
 

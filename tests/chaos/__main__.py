@@ -18,8 +18,8 @@ from pathlib import Path
 import click
 
 from ledgermq.local.chaos.catalogue.faults import KINDS
-from ledgermq.local.chaos.results.record import RunRecord
-from ledgermq.local.chaos.results.report import write_report
+from ledgermq.tooling.report.record import RunRecord
+from ledgermq.tooling.report.report import write_report
 
 from . import long_run, relayed, suite
 from .grpc_field import FAULTS

@@ -16,8 +16,8 @@ from itertools import accumulate
 from multiprocessing.connection import Connection
 
 from ledgermq.base.flush import flush_to_disk
-from ledgermq.local.chaos.results.figures import MS
-from ledgermq.local.chaos.results.record import RunRecord, Span
+from ledgermq.tooling.report.figures import MS
+from ledgermq.tooling.report.record import RunRecord, Span
 
 # An fsync that takes longer is a stall.
 STALL_MS = 20

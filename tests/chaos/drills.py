@@ -10,8 +10,8 @@ from random import Random
 
 from ledgermq.local.chaos.catalogue.faults import KINDS
 from ledgermq.local.chaos.catalogue.nemesis import Nemesis
-from ledgermq.local.chaos.results.figures import outage_ms, percentile
-from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.tooling.report.figures import outage_ms, percentile
+from ledgermq.tooling.report.record import RunRecord
 from tests.support import until
 
 from .field import Field, direct, running_field

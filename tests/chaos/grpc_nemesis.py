@@ -10,8 +10,8 @@ from unittest.mock import patch
 from ledgermq.admin import mqadmin
 from ledgermq.base.override import override
 from ledgermq.local.chaos.catalogue.faults import Kind, Victims
-from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.cluster.layout import CLIENTS, GROUP
+from ledgermq.tooling.report.record import RunRecord
 from tests.support.users import ROOT, USER_KEYS
 
 from .field import Field

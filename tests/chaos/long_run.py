@@ -5,8 +5,8 @@ from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 
-from ledgermq.local.chaos.results.figures import Outages, outages_by_kind
-from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.tooling.report.figures import Outages, outages_by_kind
+from ledgermq.tooling.report.record import RunRecord
 from tests.support.tracebacks import ServerLogs
 
 from . import disk_stalls, suite

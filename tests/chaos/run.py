@@ -13,9 +13,9 @@ from random import Random
 
 from ledgermq.local.chaos.catalogue import faults_network
 from ledgermq.local.chaos.catalogue.nemesis import Nemesis
-from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.chaos.running.terms import noting_terms
-from ledgermq.local.errors import TrialError
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.report.record import RunRecord
 from tests.support import until
 
 from . import checker, faults_machine, grpc_load, senders
@@ -98,7 +98,7 @@ def run(
                 if plan.grpc:
                     load = stack.enter_context(grpc_clients(field, plan.grpc, history.grpc))
                 asyncio.run(_run_clients_and_faults(plan, field, history, record, rng, tell, load))
-        except (AssertionError, TrialError) as e:
+        except (AssertionError, CommandError) as e:
             # Without a recovery the replicas cannot be read, so the checker cannot run.
             record.violations.append(f"recovery: {e}")
             record.ended_ns = time.monotonic_ns()

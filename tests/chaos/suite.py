@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from ledgermq.local.chaos.catalogue.faults import KINDS
-from ledgermq.local.chaos.results.record import RunRecord
+from ledgermq.tooling.report.record import RunRecord
 from tests.support.tracebacks import ServerLogs, unexpected
 
 from .grpc_field import Setup

@@ -14,9 +14,9 @@ from ledgermq.local.chaos.auditing.traffic import Traffic
 from ledgermq.local.chaos.auditing.watch import Watch
 from ledgermq.local.chaos.catalogue.faults_program import program_faults
 from ledgermq.local.chaos.catalogue.redelivery import store_twice
-from ledgermq.local.chaos.results.record import Audit
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.testing import SyncCluster
+from ledgermq.tooling.report.record import Audit
+from ledgermq.tooling.waiting import wait_for
 
 pytestmark = pytest.mark.chaos
 # "deliver again" uses no processes.

@@ -12,9 +12,9 @@ import pytest
 from ledgermq import Admin, Consumer, Producer, SimpleConsumer, sync
 from ledgermq.errors import WrongType
 from ledgermq.local.chaos.catalogue import redelivery
-from ledgermq.local.machine.servers import Server
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.testing import Cluster, SyncCluster, TrialError
+from ledgermq.tooling.servers import Server
+from ledgermq.tooling.waiting import wait_for
 from tests.support import until
 
 pytestmark = pytest.mark.chaos

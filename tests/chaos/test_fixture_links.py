@@ -13,7 +13,7 @@ from toxiproxy.proxy import Proxy
 from ledgermq import ClientError, Producer, sync, testing
 from ledgermq.local.cluster import settings
 from ledgermq.local.cluster.temporary import temporary_cluster
-from ledgermq.local.load import Load, Shape
+from ledgermq.tooling.load import Load, Shape
 from tests.support import wait_until
 from tests.support.ports import reserve_port
 from tests.support.toxiproxy import running_toxiproxy

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq.local.chaos.results.situations import BUGS
+from ledgermq.tooling.report.situations import BUGS
 from tests.support.cluster import ROOT
 from tests.support.toxiproxy import toxiproxy
 

@@ -21,7 +21,7 @@ from click.testing import CliRunner
 
 from ledgermq import sync
 from ledgermq.local.cli import cli
-from ledgermq.local.machine import processes
+from ledgermq.tooling import processes
 from tests.chaos.test_doctor import MachineLauncher, doctor, with_machine
 from tests.support import wait_until
 from tests.support.cluster import CLUSTER_NAME, GROUP, HOST, ROOT, Cluster, Node

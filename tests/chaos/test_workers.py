@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from ledgermq.local.chaos.results.record import CommandRecord
 from ledgermq.local.chaos.running import children, workers
 from ledgermq.local.chaos.running.workers import Worker
-from ledgermq.local.machine import processes
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling import processes
+from ledgermq.tooling.report.record import CommandRecord
+from ledgermq.tooling.waiting import wait_for
 
 pytestmark = pytest.mark.chaos
 

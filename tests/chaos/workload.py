@@ -9,7 +9,6 @@ from random import Random
 from typing import Any
 
 from ledgermq import Consumer, MessageExt, NameServerUnreachable
-from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.offset import (
@@ -19,6 +18,7 @@ from ledgermq.remoting.headers.offset import (
     UpdateConsumerOffsetRequest,
 )
 from ledgermq.remoting.message import decode_records, parse_offset_msg_id
+from ledgermq.tooling.report.record import RunRecord
 from tests.support.requests import topic_request
 
 from .caller import Caller, pull_request, send_request

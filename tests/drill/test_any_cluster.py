@@ -148,7 +148,7 @@ def test_an_interrupt_runs_the_repair(number):
         ("drill --yes", 2, "RaftNode00, RaftNode01"),
         ("drill -b RaftNode01 --fault true", 1, "give --yes"),
         ("drill --repair true", 2, "needs no repair"),
-        ("drill --max-pause 3", 2, "with its unit"),
+        ("drill --max-pause 3x", 2, "as in 3 or 3s"),
         ("status", 5, "groupStatus"),
         ("kill-leader", 5, "needs a local cluster"),
     ],

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import cache
 
-from ledgermq.local.chaos.results.shrink import shrink
+from ledgermq.local.chaos.shrink import shrink
 
 from .story import FAULTS, Step, Story, parse
 

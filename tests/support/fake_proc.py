@@ -6,7 +6,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from ledgermq.local.machine import processes
+from ledgermq.tooling import processes
 
 
 def replace_proc(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

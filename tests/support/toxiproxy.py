@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ledgermq.local.machine import processes
 from ledgermq.local.machine.ports import has_listener
 from ledgermq.local.toxiproxy.api import HOST, Api, Link
 from ledgermq.local.toxiproxy.program import MODULE, QUIET, SERVER, VERSION, command_line
+from ledgermq.tooling import processes
 from tests.support import go, wait_until
 from tests.support.ports import reserve_port
 

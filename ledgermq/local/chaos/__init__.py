@@ -2,6 +2,6 @@
 
 `command` is the command line, and `plan` its settings. `running` runs the user's program on a
 temporary cluster, `catalogue` injects the faults, `auditing` measures the program's traffic, and
-`results` gives the verdict. ledgermq's own chaos tests use the same modules:
+`ledgermq.tooling.report` gives the verdict. ledgermq's own chaos tests use the same modules:
 docs/internals/testing.md.
 """

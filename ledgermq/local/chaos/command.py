@@ -5,24 +5,21 @@ import secrets
 import shlex
 import shutil
 import sys
-import tempfile
 from dataclasses import replace
 from pathlib import Path
 
 import click
 
+from ledgermq.local.chaos.shrink import MAX_RUNS, Kinds, fails_alike, shrink
 from ledgermq.local.cluster.settings import link_host_problem
-from ledgermq.local.cluster.typed import program as typed
 from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.toxiproxy.program import SERVER, find_toxiproxy
-
-from .catalogue import faults_network
-from .catalogue.faults import KINDS, of_cluster
-from .plan import DRILL, SERVICE_TIME_LIMIT_S, Plan
-from .results import verdict
-from .results.figures import many
-from .results.findings import CONSUMED, ONCE, TESTED, hits, summary
-from .results.record import (
+from ledgermq.tooling.command_line import program as typed
+from ledgermq.tooling.report import verdict
+from ledgermq.tooling.report.figures import many
+from ledgermq.tooling.report.findings import CONSUMED, ONCE, TESTED, hits, summary
+from ledgermq.tooling.report.folder import prepare_folder
+from ledgermq.tooling.report.record import (
     FOR_PROGRAMS,
     FOR_SERVICES,
     INTERRUPTED,
@@ -31,8 +28,11 @@ from .results.record import (
     ProgramRecord,
     RunRecord,
 )
-from .results.shrink import MAX_RUNS, Kinds, fails_alike, shrink
-from .results.situations import coverage
+from ledgermq.tooling.report.situations import coverage
+
+from .catalogue import faults_network
+from .catalogue.faults import KINDS, of_cluster
+from .plan import DRILL, SERVICE_TIME_LIMIT_S, Plan
 
 # Imported because it adds its faults to the catalogue.
 CATALOGUE = (faults_network,)
@@ -180,7 +180,7 @@ def _drill_kinds(kinds: tuple[str, ...], *, needs_program: bool) -> tuple[str, .
 
 def _run_seeds(plan: Plan, seeds: int, toxiproxy: Path | None, out: Path, *, shrinks: bool) -> int:
     """Run consecutive seeds, and shrink only the first failure; return the exit code."""
-    from .results.report import seed_folder, write_report  # noqa: PLC0415 (slow to import)
+    from ledgermq.tooling.report.report import seed_folder, write_report  # noqa: PLC0415 (slow to import)
 
     runs: list[tuple[RunRecord, ProgramRecord]] = []
     for seed in range(plan.seed, plan.seed + seeds):
@@ -203,7 +203,7 @@ def _run_seeds(plan: Plan, seeds: int, toxiproxy: Path | None, out: Path, *, shr
 def _run_and_report(
     plan: Plan, toxiproxy: Path | None, out: Path, *, shrinks: bool
 ) -> tuple[RunRecord, ProgramRecord]:
-    from .results.report import write_report  # noqa: PLC0415 (slow to import)
+    from ledgermq.tooling.report.report import write_report  # noqa: PLC0415 (slow to import)
 
     _tell(f"Starting two name servers, three brokers and mqproxy; seed {plan.seed:#x} ...")
     record, program = _run(plan, toxiproxy)
@@ -270,7 +270,7 @@ def _shrink(
     plan: Plan, toxiproxy: Path | None, failed: RunRecord, program: ProgramRecord, out: Path
 ) -> str:
     """Repeat a failed run with fewer kinds of faults; return the result in a sentence."""
-    from .results.report import write_report  # noqa: PLC0415 (slow to import)
+    from ledgermq.tooling.report.report import write_report  # noqa: PLC0415 (slow to import)
 
     failure = verdict.failure(failed, program)
     assert failure
@@ -296,17 +296,6 @@ def _shrink(
     limit = "" if is_minimal else f" after {MAX_RUNS} runs"
     names = ", ".join(kinds)
     return f"Smallest set of faults that still fails{limit}: {names}. Again: {smallest.again}"
-
-
-def prepare_folder(out: Path) -> None:
-    """Fail before the run if the report cannot be written."""
-    try:
-        out.mkdir(parents=True, exist_ok=True)
-        tempfile.TemporaryFile(dir=out).close()
-    except OSError as e:
-        raise WrongArgumentError(
-            f"Cannot write the report into {out}: {e.strerror}. Give another folder with --out."
-        ) from e
 
 
 def _toxiproxy_for(kinds: tuple[str, ...], named: Path | None) -> Path | None:

@@ -19,16 +19,16 @@ from ledgermq.base.net.addresses import without_brackets
 from ledgermq.base.net.tls.settings import FILE_VARIABLE
 from ledgermq.base.private_files import close, close_folder
 from ledgermq.local.errors import TrialError
-from ledgermq.local.machine import processes
 from ledgermq.local.machine.ports import check_ports, has_listener, is_free
-from ledgermq.local.machine.servers import Groups, port_of
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.local.toxiproxy import program
 from ledgermq.local.toxiproxy.api import Api, ApiError
 from ledgermq.remoting.bodies.route import MISSING_COPIES
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.broker import TransferLeadershipRequest
+from ledgermq.tooling import processes
+from ledgermq.tooling.servers import Groups, port_of
+from ledgermq.tooling.waiting import wait_for
 
 from .confs import conf_text
 from .layout import FIRST_GROUP, NAME_SERVER, PROXY, RELAY, TOXIPROXY, Node

@@ -7,8 +7,8 @@ from itertools import combinations
 from typing import Any
 
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.local.machine import processes
 from ledgermq.local.toxiproxy.api import CUT, DELAY, ApiError, is_own
+from ledgermq.tooling import processes
 
 from .layout import TOXIPROXY, Node
 from .view import ClusterView

@@ -7,12 +7,12 @@ from pathlib import Path
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.local.errors import NotRunningError, TrialError
-from ledgermq.local.machine import processes
-from ledgermq.local.machine.servers import Groups, NameServer, Server, port_of
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.local.toxiproxy.api import Api, Link
 from ledgermq.remoting.bodies.route import DISK_REFUSAL, ROLE
 from ledgermq.remoting.names import LEADER_ID
+from ledgermq.tooling import processes
+from ledgermq.tooling.servers import Groups, NameServer, Server, port_of
+from ledgermq.tooling.waiting import wait_for
 
 from .layout import FIRST_GROUP, PROXY, TOXIPROXY, Node, links_of, name_servers_of, nodes_of
 from .settings import Settings
@@ -144,7 +144,7 @@ class ClusterView:
             return {}
         except (OSError, LedgerMQError):
             pass  # It has restarted, or needs keys or TLS that the environment lacks.
-        from ledgermq.local.machine.ready import connect_as  # noqa: PLC0415 (slow to import)
+        from ledgermq.tooling.ready import connect_as  # noqa: PLC0415 (slow to import)
 
         try:
             self._servers[node.name].close()

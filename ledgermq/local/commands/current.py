@@ -1,6 +1,5 @@
 """The cluster that the environment of a command names."""
 
-import logging
 import os
 from dataclasses import replace
 from pathlib import Path
@@ -14,17 +13,11 @@ from ledgermq.client.profile import PROFILE_VARIABLE, profile_ignored, profile_n
 from ledgermq.client.routing.nameservers import ENVIRONMENT_KEY
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.settings import LOCAL_HOST, Settings, from_environment
-from ledgermq.local.cluster.typed import next_command, program
+from ledgermq.local.cluster.typed import next_command
 from ledgermq.local.errors import NotRunningError
+from ledgermq.tooling.command_line import program
 
 LOCAL_NAMES = frozenset({LOCAL_HOST, "localhost", "::1"})
-NAME_SERVERS_HELP = (
-    "Name servers, joined by ';'. Default: $NAMESRV_ADDR, else those of $LEDGERMQ_PROFILE, else the"
-    " local cluster."
-)
-name_servers_option = click.option(
-    "-n", "--namesrvAddr", "name_server", metavar="HOST:PORT", help=NAME_SERVERS_HELP
-)
 
 
 def wanted_settings() -> Settings:
@@ -111,7 +104,7 @@ def local_cluster_for_load(settings: Settings) -> Cluster:
     return cluster
 
 
-def quiet_clients() -> None:
-    """Keep the clients of a load from warning about each fault."""
-    logging.getLogger("ledgermq").setLevel(logging.ERROR)
-    logging.getLogger("ledgermq.local").setLevel(logging.WARNING)
+def name_servers_or_local(given: str | None) -> str:
+    """Return the `chosen_name_servers`, else those of the running local cluster."""
+    addresses, settings = chosen_name_servers(given)
+    return addresses or local_cluster_for_load(settings).settings.name_server

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ledgermq.local.errors import TrialError
-from ledgermq.local.load import Load, Shape
+from ledgermq.tooling.load import Load, Shape
 
 _SHAPE = Shape("Demo", senders=32, pause_s=0)
 _SHOW_S = 0.25

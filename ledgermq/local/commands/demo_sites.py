@@ -14,8 +14,8 @@ from ledgermq.local.cluster.temporary import temporary_cluster
 from ledgermq.local.errors import TrialError
 from ledgermq.local.faults.network import delayed, silent
 from ledgermq.local.toxiproxy.program import find_toxiproxy
+from ledgermq.tooling.load import quiet_clients
 
-from .current import quiet_clients
 from .demo_load import median_ms, shown_load, tell
 
 _ROUND_TRIPS_MS = {("A", "B"): 30, ("A", "C"): 60, ("B", "C"): 80}

@@ -12,10 +12,11 @@ from ledgermq.dashboard.watch import POLL_S
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.cluster.state import look
-from ledgermq.local.errors import TrialError, WrongArgumentError
+from ledgermq.local.errors import WrongArgumentError
 from ledgermq.local.faults import healing, network, signals
 from ledgermq.local.faults.proxying import with_proxies
-from ledgermq.local.load import Load
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.load import Load
 
 from .load import finish, own_load
 
@@ -123,7 +124,7 @@ class ClusterDrill(Drill):
             try:
                 with self._load_stack:
                     finish(cluster, load)
-            except TrialError as e:
+            except CommandError as e:
                 load.problem = str(e)
             finally:
                 self._load_state = "ended"

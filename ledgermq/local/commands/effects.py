@@ -12,10 +12,8 @@ from ledgermq.local.cluster.obstacles import no_leader
 from ledgermq.local.cluster.state import NodeState, State, look
 from ledgermq.local.cluster.view import NEW_LEADER_S
 from ledgermq.local.faults.healing import settle
-from ledgermq.local.load import Load, Shape
-from ledgermq.local.load.pace import Pace
-
-from .current import quiet_clients
+from ledgermq.tooling.load import Load, Shape, quiet_clients
+from ledgermq.tooling.load.pace import Pace
 
 PROBE_TOPIC = "ledgermq-probe"
 _FIRST_SEND_S, _CHECK_S = 5.0, 5.0

@@ -12,16 +12,10 @@ from ledgermq.base.net.addresses import without_password
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.state import look
 from ledgermq.local.errors import TrialError
-from ledgermq.local.load import CHECK_S, Counts, Load, Shape, own_topic
+from ledgermq.tooling.command_line import name_servers_option
+from ledgermq.tooling.load import CHECK_S, Counts, Load, Shape, own_topic, quiet_clients
 
-from .current import (
-    chosen_name_servers,
-    is_name_server_of,
-    local_cluster_for_load,
-    name_servers_option,
-    quiet_clients,
-    stored_settings,
-)
+from .current import chosen_name_servers, is_name_server_of, local_cluster_for_load, stored_settings
 
 TOPIC = "ledgermq-load"
 _MAX_LOADS = 8

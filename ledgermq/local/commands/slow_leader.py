@@ -13,8 +13,8 @@ from ledgermq.local.cluster.typed import next_command
 from ledgermq.local.errors import TrialError
 from ledgermq.local.faults import targets
 from ledgermq.local.faults.signals import slowed
-from ledgermq.local.load import Load, Shape
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.load import Load, Shape
+from ledgermq.tooling.waiting import wait_for
 
 # A group limits its transfers, but does not count one whose node stays slow afterwards.
 _AFTER_TRANSFER_S = 7

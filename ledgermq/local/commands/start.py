@@ -22,13 +22,14 @@ from ledgermq.local.cluster.settings import (
     on_free_ports,
 )
 from ledgermq.local.cluster.state import look
-from ledgermq.local.cluster.typed import next_command, program, usage
+from ledgermq.local.cluster.typed import next_command, usage
 from ledgermq.local.errors import PortTakenError, TrialError, WrongArgumentError
 from ledgermq.local.faults.proxying import links_line, with_proxies
 from ledgermq.local.machine.ports import is_free
-from ledgermq.local.machine.servers import port_of
 from ledgermq.local.toxiproxy.program import find_toxiproxy
 from ledgermq.process.port_users import users_of
+from ledgermq.tooling.command_line import program
+from ledgermq.tooling.servers import port_of
 
 from . import dashboard
 from .current import stored_settings, wanted_settings

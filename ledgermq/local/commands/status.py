@@ -13,7 +13,7 @@ from ledgermq.local.cluster.layout import NAME_SERVER, RELAY, TOXIPROXY
 from ledgermq.local.cluster.obstacles import cuts_of, no_leader
 from ledgermq.local.cluster.state import NodeState, State, look
 from ledgermq.local.errors import NotRunningError
-from ledgermq.local.machine import processes
+from ledgermq.tooling import processes
 
 from .current import nothing_runs, stored_settings
 

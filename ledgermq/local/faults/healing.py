@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.cluster.state import NodeState, State, look
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.waiting import wait_for
 
 from . import network, signals
 

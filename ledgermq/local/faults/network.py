@@ -9,8 +9,8 @@ from ledgermq.local.cluster.layout import TOXIPROXY, Node
 from ledgermq.local.cluster.state import look
 from ledgermq.local.cluster.typed import next_command
 from ledgermq.local.errors import TrialError, WrongArgumentError
-from ledgermq.local.machine.processes import interrupts_held
 from ledgermq.local.toxiproxy.api import BOTH_WAYS, CUT, DELAY, OWN_PREFIX, Link, is_own
+from ledgermq.tooling.processes import interrupts_held
 
 from .fault import Fault
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.remoting.bodies.route import ROLE
+from ledgermq.tooling.waiting import wait_for
 
 from .fault import Fault
 

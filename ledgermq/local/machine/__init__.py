@@ -1,1 +1,1 @@
-"""The processes, ports and servers of this machine, whichever cluster they belong to."""
+"""The ports and temporary folders of this machine, whichever cluster they belong to."""

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from . import processes
+from ledgermq.tooling import processes
 
 _ENDED_S = 10.0
 

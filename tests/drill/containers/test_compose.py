@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from ledgermq import sync
-from ledgermq.local.machine.servers import Server
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
+from ledgermq.tooling.servers import Server
 from tests.drill.containers.clients import check_grpc
 from tests.drill.containers.engine import COMPOSE, leader_of, page_block
 from tests.interop.group_address.conftest import ONE_ROUTE, available, check_messages

@@ -18,8 +18,8 @@ import pytest
 
 from ledgermq import Admin, LedgerMQError, Producer, Reader, SendStatus, SimpleConsumer
 from ledgermq.base.tasks import cancel_all
-from ledgermq.local.machine.ready import _broker_trouble
-from ledgermq.local.machine.servers import NameServer
+from ledgermq.tooling.ready import _broker_trouble
+from ledgermq.tooling.servers import NameServer
 from tests.drill.guest import disks, needs
 from tests.drill.guest.machine import ADDRESS, PATIENCE_S
 from tests.support import podman, until, wait_until

@@ -4,8 +4,8 @@ import asyncio
 
 from ledgermq.local.chaos.auditing.calls import Call
 from ledgermq.local.chaos.auditing.traffic import PROBE_TOPIC
-from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.chaos.running.probe import check_log
+from ledgermq.tooling.report.record import RunRecord
 from tests.support.brokers import Brokers, pull_all
 
 

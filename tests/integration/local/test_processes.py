@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from ledgermq.local import shutdown
-from ledgermq.local.errors import TrialError
-from ledgermq.local.machine import processes
+from ledgermq.tooling import processes
+from ledgermq.tooling.errors import CommandError
 from tests.support import wait_until
 from tests.support.fake_proc import replace_proc, show
 
@@ -129,7 +129,7 @@ def test_reports_that_another_users_process_cannot_be_stopped(
     pid = process(PYTHON, BROKER)
     with monkeypatch.context() as patched:
         patched.setattr(processes.os, "kill", refuse)
-        with pytest.raises(TrialError, match=rf"n0 \(pid {pid}\) is another user's"):
+        with pytest.raises(CommandError, match=rf"n0 \(pid {pid}\) is another user's"):
             processes.end_all({"n0": pid})
 
 
@@ -199,7 +199,7 @@ def test_a_relative_path_needs_the_working_folder(proc: Path) -> None:
 def test_real_processes_are_found_only_if_the_variable_lists_them(tmp_path: Path) -> None:
     """The variable keeps the tests' mqshutdown away from the other servers of the machine."""
     words = [sys.executable, "-c", "input()", "-m", "ledgermq.unused", "a b"]
-    finder = "from ledgermq.local.machine.processes import pids_of; print(pids_of('unused'))"
+    finder = "from ledgermq.tooling.processes import pids_of; print(pids_of('unused'))"
 
     def found() -> str:
         env = os.environ | {"LEDGERMQ_PROC": str(tmp_path)}

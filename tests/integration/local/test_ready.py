@@ -13,13 +13,13 @@ from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.local import cli
-from ledgermq.local.machine import ready
 from ledgermq.process import refused_start
 from ledgermq.proxy.http2.server import GrpcServer
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
+from ledgermq.tooling import ready
 from tests.integration.broker.group.test_growth import add, start_with
 from tests.support import until
 from tests.support.brokers import Brokers, start_name_server

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ledgermq.local.chaos.results.figures import MS, outages_by_kind
-from ledgermq.local.chaos.results.record import Fault, RunRecord, Span
+from ledgermq.tooling.report.figures import MS, outages_by_kind
+from ledgermq.tooling.report.record import Fault, RunRecord, Span
 from tests.chaos import disk_stalls
 
 

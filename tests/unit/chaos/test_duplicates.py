@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 from ledgermq.local.chaos.auditing.duplicates import Duplicates
-from ledgermq.local.chaos.results import findings
-from ledgermq.local.chaos.results.figures import S
-from ledgermq.local.chaos.results.record import Fault, RunRecord, TopicAudit
+from ledgermq.tooling.report import findings
+from ledgermq.tooling.report.figures import S
+from ledgermq.tooling.report.record import Fault, RunRecord, TopicAudit
 
 FAULTS = [Fault("kill all", (), 10 * S, 11 * S), Fault("deliver again", (), 20 * S, 21 * S)]
 RUN = RunRecord(1, (), 0, 30 * S, faults=FAULTS, answers_ns=[9 * S, 15 * S])

@@ -21,9 +21,12 @@ from ledgermq.local.chaos.catalogue.faults_service import service_faults
 from ledgermq.local.chaos.catalogue.nemesis import Nemesis
 from ledgermq.local.chaos.command import chaos
 from ledgermq.local.chaos.plan import Plan
-from ledgermq.local.chaos.results import findings
-from ledgermq.local.chaos.results.figures import MS, S, outage_ms
-from ledgermq.local.chaos.results.record import (
+from ledgermq.local.chaos.running import program
+from ledgermq.local.errors import WrongArgumentError
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.report import findings
+from ledgermq.tooling.report.figures import MS, S, outage_ms
+from ledgermq.tooling.report.record import (
     FOR_SERVICES,
     Audit,
     Fault,
@@ -33,10 +36,8 @@ from ledgermq.local.chaos.results.record import (
     Span,
     TopicAudit,
 )
-from ledgermq.local.chaos.results.report import as_html
-from ledgermq.local.chaos.results.timeline import timeline_svg
-from ledgermq.local.chaos.running import program
-from ledgermq.local.errors import WrongArgumentError
+from ledgermq.tooling.report.report import as_html
+from ledgermq.tooling.report.timeline import timeline_svg
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 FAULTS = [
@@ -299,8 +300,9 @@ def test_an_unusable_path_is_rejected_before_the_run(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(program, "run", None)
     (tmp_path / "file").touch()
-    with pytest.raises(WrongArgumentError, match=expected):
+    with pytest.raises(CommandError, match=expected) as raised:
         chaos.main([option, path, "--only", "rebalance", "true"], standalone_mode=False)
+    assert raised.value.exit_code == 2
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 
 from ledgermq.local.chaos.catalogue import nemesis
 from ledgermq.local.chaos.catalogue.faults import KINDS
-from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.errors import TrialError
+from ledgermq.tooling.report.record import RunRecord
 from tests.chaos import progress, relayed, run
 
 FIELD = SimpleNamespace(links={"n0-n1": None}, brokers=[None] * 3)

@@ -4,8 +4,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from ledgermq.local.chaos.results import findings, verdict
-from ledgermq.local.chaos.results.record import (
+from ledgermq.tooling.report import findings, verdict
+from ledgermq.tooling.report.record import (
     CommandRecord,
     Exit,
     Fault,
@@ -15,7 +15,7 @@ from ledgermq.local.chaos.results.record import (
     RunRecord,
     TopicAudit,
 )
-from ledgermq.local.chaos.results.report import as_html, as_json
+from ledgermq.tooling.report.report import as_html, as_json
 
 S = 1_000_000_000
 

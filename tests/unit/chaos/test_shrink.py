@@ -2,8 +2,8 @@
 
 import pytest
 
-from ledgermq.local.chaos.results.record import RunRecord
-from ledgermq.local.chaos.results.shrink import MAX_RUNS, fails_alike, shrink
+from ledgermq.local.chaos.shrink import MAX_RUNS, fails_alike, shrink
+from ledgermq.tooling.report.record import RunRecord
 
 
 def search(kinds: str, culprits: str) -> tuple[str, bool, int]:

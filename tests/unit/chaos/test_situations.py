@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from ledgermq.local.chaos.command import chaos
-from ledgermq.local.chaos.results import findings, verdict
-from ledgermq.local.chaos.results.figures import S
-from ledgermq.local.chaos.results.record import (
+from ledgermq.local.chaos.running import program
+from ledgermq.tooling.report import findings, verdict
+from ledgermq.tooling.report.figures import S
+from ledgermq.tooling.report.record import (
     BACKLOG,
     CHECKED,
     FAILED_SEND,
@@ -26,10 +27,9 @@ from ledgermq.local.chaos.results.record import (
     TopicAudit,
     reading,
 )
-from ledgermq.local.chaos.results.report import as_html, as_json
-from ledgermq.local.chaos.results.situations import BUGS, coverage
-from ledgermq.local.chaos.results.suspects import likely_bugs
-from ledgermq.local.chaos.running import program
+from ledgermq.tooling.report.report import as_html, as_json
+from ledgermq.tooling.report.situations import BUGS, coverage
+from ledgermq.tooling.report.suspects import likely_bugs
 from tests.support.cluster import ROOT
 
 BOOKS = reading("books", "Orders")

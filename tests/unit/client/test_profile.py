@@ -13,8 +13,8 @@ from ledgermq.client.connection.encryption import encryption, tls_settings_in_us
 from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.client.profile import PROFILE_VARIABLE, Profile, profile_ignored, read_profile
-from ledgermq.local.machine.servers import Server
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials, read_keys
+from ledgermq.tooling.servers import Server
 from tests.support.certificates import Authority
 
 TEXT = """\

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 from ledgermq import MessageQueue, Pulled
-from ledgermq.local.load.checking import read_back
-from ledgermq.local.load.pace import Pace
-from ledgermq.local.load.tally import Counts, Place, Tally
+from ledgermq.tooling.load.checking import read_back
+from ledgermq.tooling.load.pace import Pace
+from ledgermq.tooling.load.tally import Counts, Place, Tally
 
 QUEUE = MessageQueue("Mine", "RaftNode00", 0)
 

@@ -6,8 +6,8 @@ from itertools import groupby
 from typing import NamedTuple
 
 from ledgermq import MessageExt
-from ledgermq.local.chaos.results.figures import MS
-from ledgermq.local.chaos.results.record import Span, TopicAudit
+from ledgermq.tooling.report.figures import MS
+from ledgermq.tooling.report.record import Span, TopicAudit
 
 # Big-endian and unsigned, so that the bytes sort as the numbers do.
 _PACKED = struct.Struct(">3Q")

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from ledgermq import MessageQueue, QueueLag
 from ledgermq.base.clock import wall_ms
-from ledgermq.local.chaos.results.figures import S
-from ledgermq.local.chaos.results.record import GroupAudit, Occurrence, Place, Span, reading
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
+from ledgermq.tooling.report.figures import S
+from ledgermq.tooling.report.record import GroupAudit, Occurrence, Place, Span, reading
 
 from .backlog import FilteredBacklog, Read, filter_of
 from .traffic import Traffic, Unanswered, is_own_topic

@@ -16,7 +16,13 @@ from ledgermq import MessageQueue
 from ledgermq.local.chaos.auditing.traces import FIRST_CHECK_MS, real_topic
 from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, ask, queue_end
 from ledgermq.local.chaos.auditing.watch import Watch
-from ledgermq.local.chaos.results.record import (
+from ledgermq.local.chaos.running.children import Child
+from ledgermq.local.chaos.running.workers import Worker
+from ledgermq.local.cluster import FIRST_GROUP, Cluster
+from ledgermq.local.cluster.layout import Node
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.names import HALF_TOPIC
+from ledgermq.tooling.report.record import (
     DUPLICATES,
     IN_HAND,
     KILL_WORKER,
@@ -24,13 +30,7 @@ from ledgermq.local.chaos.results.record import (
     REPEATED,
     Span,
 )
-from ledgermq.local.chaos.running.children import Child
-from ledgermq.local.chaos.running.workers import Worker
-from ledgermq.local.cluster import FIRST_GROUP, Cluster
-from ledgermq.local.cluster.layout import Node
-from ledgermq.local.machine.servers import Server
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.names import HALF_TOPIC
+from ledgermq.tooling.servers import Server
 
 from .acks import Ack, Acks
 

@@ -23,8 +23,8 @@ from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.errors import TrialError
 from ledgermq.local.faults.signals import pause, slowed
-from ledgermq.local.machine import processes
 from ledgermq.local.toxiproxy.api import Link
+from ledgermq.tooling import processes
 
 _FIND_LEADER_S = 3.0
 _STOP_S = 60.0

@@ -17,7 +17,12 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.local.chaos.auditing.backlog import filter_of
 from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, is_own_topic
 from ledgermq.local.chaos.auditing.watch import Progress, Watch, may_be_ordered
-from ledgermq.local.chaos.results.record import (
+from ledgermq.local.chaos.running.workers import Worker
+from ledgermq.local.cluster import FIRST_GROUP, Cluster
+from ledgermq.local.cluster.layout import Node
+from ledgermq.local.cluster.settings import LOCAL_HOST
+from ledgermq.remoting.bodies.consumer import ConsumerConnection
+from ledgermq.tooling.report.record import (
     DELIVER_AGAIN,
     KILL_PROXY,
     REBALANCE,
@@ -27,11 +32,6 @@ from ledgermq.local.chaos.results.record import (
     Place,
     reading,
 )
-from ledgermq.local.chaos.running.workers import Worker
-from ledgermq.local.cluster import FIRST_GROUP, Cluster
-from ledgermq.local.cluster.layout import Node
-from ledgermq.local.cluster.settings import LOCAL_HOST
-from ledgermq.remoting.bodies.consumer import ConsumerConnection
 
 from . import redelivery
 from .faults import Kind, Victims

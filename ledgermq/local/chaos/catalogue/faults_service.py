@@ -7,7 +7,10 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from random import Random
 
-from ledgermq.local.chaos.results.record import (
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.layout import CLIENTS, GROUP, Node
+from ledgermq.local.faults.network import Toxics
+from ledgermq.tooling.report.record import (
     FAILING_SENDS,
     IN_HAND,
     KILL_WORKER,
@@ -17,10 +20,7 @@ from ledgermq.local.chaos.results.record import (
     STOP_WORKER,
     Occurrence,
 )
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.layout import CLIENTS, GROUP, Node
-from ledgermq.local.faults.network import Toxics
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.waiting import wait_for
 
 from .aim import Aim
 from .faults import KINDS, Kind, Victims, leader

@@ -7,8 +7,11 @@ from contextlib import ExitStack
 from dataclasses import replace
 from random import Random
 
-from ledgermq.local.chaos.results.figures import RECOVERY_NS, S, outage_ms
-from ledgermq.local.chaos.results.record import (
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.layout import Node
+from ledgermq.local.errors import TrialError
+from ledgermq.tooling.report.figures import RECOVERY_NS, S, outage_ms
+from ledgermq.tooling.report.record import (
     DUPLICATES,
     FAILING_SENDS,
     MAIN_FAULTS,
@@ -16,10 +19,7 @@ from ledgermq.local.chaos.results.record import (
     Fault,
     RunRecord,
 )
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.layout import Node
-from ledgermq.local.errors import TrialError
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.waiting import wait_for
 
 from .faults import KINDS, Kind, Victims
 

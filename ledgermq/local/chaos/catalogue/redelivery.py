@@ -13,9 +13,7 @@ from ledgermq import MessageExt, QueueLag
 from ledgermq.client.arguments import Seconds, to_seconds
 from ledgermq.client.outgoing import check_group
 from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered, queue_end
-from ledgermq.local.chaos.results.record import Place
 from ledgermq.local.errors import TrialError
-from ledgermq.local.machine.servers import Server
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.bodies.registration import MESSAGE_TYPE
 from ledgermq.remoting.codes import RequestCode
@@ -25,6 +23,8 @@ from ledgermq.remoting.headers.send import SendMessageRequestV2, SendMessageResp
 from ledgermq.remoting.message import PropertyName, encode_properties
 from ledgermq.remoting.message.properties import order_key
 from ledgermq.remoting.names import DEFAULT_TOPIC, TOOLS_GROUP
+from ledgermq.tooling.report.record import Place
+from ledgermq.tooling.servers import Server
 
 # It sorts before the ids of real clients, so this member gets a queue even if there is only one.
 _MEMBER_ID = "!ledgermq-chaos"

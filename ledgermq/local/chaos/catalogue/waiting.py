@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered
 from ledgermq.local.chaos.auditing.watch import Watch, may_be_ordered
-from ledgermq.local.chaos.results.record import BACKLOG, Occurrence, reading
+from ledgermq.tooling.report.record import BACKLOG, Occurrence, reading
 
 # A single message cannot be overtaken.
 _LEAST = 2

@@ -14,10 +14,10 @@ from typing import Self
 
 import psutil
 
-from ledgermq.local.chaos.results.record import CommandRecord, Printed
 from ledgermq.local.errors import TrialError
-from ledgermq.local.machine import processes
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling import processes
+from ledgermq.tooling.report.record import CommandRecord, Printed
+from ledgermq.tooling.waiting import wait_for
 
 # Time between SIGTERM and SIGKILL, as in `docker stop`.
 GRACE_S = 10.0

@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 from ledgermq.local.chaos.plan import FAULTS_ENDED
-from ledgermq.local.chaos.results.record import INTERRUPTED
-from ledgermq.local.load import Load, Shape
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.load import Load, Shape
+from ledgermq.tooling.report.record import INTERRUPTED
+from ledgermq.tooling.waiting import wait_for
 
 _SEND_S, _BACKLOG_S = 15, 60
 

@@ -11,12 +11,12 @@ from itertools import islice
 from ledgermq import SendResult
 from ledgermq.local.chaos.auditing.calls import Call, CallLog, key_order_in_log, own_record
 from ledgermq.local.chaos.auditing.traffic import PROBE_TOPIC, Traffic, Unanswered
-from ledgermq.local.chaos.results.figures import S
-from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.errors import TrialError
-from ledgermq.local.load import Load, Shape
 from ledgermq.remoting.message.ids import parse_offset_msg_id
+from ledgermq.tooling.load import Load, Shape
+from ledgermq.tooling.report.figures import S
+from ledgermq.tooling.report.record import RunRecord
 
 from .terms import noting_terms
 

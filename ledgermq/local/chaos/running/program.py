@@ -20,8 +20,11 @@ from ledgermq.local.chaos.catalogue.faults_program import program_faults
 from ledgermq.local.chaos.catalogue.faults_service import service_faults
 from ledgermq.local.chaos.catalogue.nemesis import RECOVERY_S, Nemesis
 from ledgermq.local.chaos.plan import FAULTS_ENDED, Plan
-from ledgermq.local.chaos.results import findings
-from ledgermq.local.chaos.results.record import (
+from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.temporary import temporary_cluster
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.report import findings
+from ledgermq.tooling.report.record import (
     DUPLICATES,
     FOR_SERVICES,
     INTERRUPTED,
@@ -31,10 +34,7 @@ from ledgermq.local.chaos.results.record import (
     ProgramRecord,
     RunRecord,
 )
-from ledgermq.local.cluster import Cluster
-from ledgermq.local.cluster.temporary import temporary_cluster
-from ledgermq.local.errors import TrialError
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.waiting import wait_for
 
 from .children import Child
 from .probe import check_log, probing
@@ -264,7 +264,7 @@ def _violations(plan: Plan, program: ProgramRecord, faults: "Future[None]") -> l
     """Return what was wrong at the end; the program was ended if it was the group."""
     try:
         faults.result()
-    except TrialError as e:
+    except CommandError as e:
         return [f"the group: {e}"]
     if program.was_stopped and not (plan.check or any(w.has_failed for w in program.workers)):
         return [

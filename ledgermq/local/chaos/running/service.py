@@ -8,8 +8,8 @@ from typing import TypeVar
 from ledgermq.local.chaos.auditing.audit import read_backlog
 from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered
 from ledgermq.local.chaos.auditing.watch import Watch
-from ledgermq.local.chaos.results.figures import many
-from ledgermq.local.chaos.results.record import Audit, CommandRecord, Exit, RunRecord
+from ledgermq.tooling.report.figures import many
+from ledgermq.tooling.report.record import Audit, CommandRecord, Exit, RunRecord
 
 from .children import Child
 from .workers import Worker

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.local.chaos.results.figures import MS
-from ledgermq.local.chaos.results.record import RunRecord
 from ledgermq.local.cluster.settings import Settings
 from ledgermq.local.cluster.view import ClusterView
+from ledgermq.tooling.report.figures import MS
+from ledgermq.tooling.report.record import RunRecord
 
 _PAUSE_S = 1.0
 

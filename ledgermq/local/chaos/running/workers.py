@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from ledgermq.local.chaos.results.figures import S
-from ledgermq.local.chaos.results.record import CommandRecord, Exit
+from ledgermq.tooling.report.figures import S
+from ledgermq.tooling.report.record import CommandRecord, Exit
 
 from .children import GRACE_S, Child
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from .record import RunRecord
+from ledgermq.tooling.report.record import RunRecord
 
 MAX_RUNS = 20
 

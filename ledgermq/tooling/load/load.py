@@ -1,6 +1,7 @@
 """Runs a load in a thread of its own."""
 
 import asyncio
+import logging
 import secrets
 import threading
 import time
@@ -14,8 +15,8 @@ from ledgermq import Admin, Consumer, MessageExt, MessageQueue, Producer, Reader
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.tasks import cancel_all
 from ledgermq.client.errors import TopicNotFound
-from ledgermq.local.errors import TrialError
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.waiting import wait_for
 
 from .checking import by_queue, read_back
 from .pace import Pace
@@ -59,6 +60,13 @@ class Shape:
     def consumer_group(self) -> str:
         """The group of its consumer."""
         return "ledgermq-" + self.topic.lower().removeprefix("ledgermq-")
+
+
+def quiet_clients() -> None:
+    """Keep the clients of a load from warning about each fault."""
+    logging.getLogger("ledgermq").setLevel(logging.ERROR)
+    for commands in ("ledgermq.local", "ledgermq.tooling"):
+        logging.getLogger(commands).setLevel(logging.WARNING)
 
 
 class Load:
@@ -125,7 +133,7 @@ class Load:
     def _wait(self, is_done: Callable[[], bool], timeout_s: float) -> bool | None:
         done = wait_for(lambda: is_done() or self._crash is not None or None, timeout_s)
         if self._crash:
-            raise TrialError(f"The load has failed: {self._crash}") from self._crash
+            raise CommandError(f"The load has failed: {self._crash}") from self._crash
         return done
 
     # --- in the thread ------------------------------------------------------------------------

@@ -13,9 +13,9 @@ from cryptography import x509
 
 from ledgermq.base import flush
 from ledgermq.client.profile import read_profile
+from ledgermq.deploy import join, service
+from ledgermq.deploy.bundle import pack, unpack, values_in
 from ledgermq.local import cli
-from ledgermq.local.setup import join, service
-from ledgermq.local.setup.bundle import pack, unpack, values_in
 from tests.support.cluster import ROOT
 
 HOSTS = ("192.168.0.11", "192.168.0.12", "192.168.0.13")

@@ -14,9 +14,9 @@ from ledgermq.base.errors import CallerError
 from ledgermq.base.flush import write_durably
 from ledgermq.base.net.addresses import is_ip, join_address, split_address
 from ledgermq.client import profile
-from ledgermq.local.cluster.typed import program
-from ledgermq.local.errors import TrialError, WrongArgumentError
-from ledgermq.local.machine.processes import interrupts_held
+from ledgermq.tooling.command_line import program
+from ledgermq.tooling.errors import BadInputError, CommandError
+from ledgermq.tooling.processes import interrupts_held
 
 from .bundle import pack
 from .confs import CA_FILE, ETC, INSTALL, OPERATOR, PROXY_CONF, SERVER_FILE, confs
@@ -76,7 +76,7 @@ def init(
         with interrupts_held():
             profiles = _write(folder, plan, before, authority)
     except OSError as e:
-        raise TrialError(
+        raise CommandError(
             f"Cannot write in {folder}: {e.strerror}. Correct that, and repeat this command."
         ) from e
     click.echo(
@@ -91,17 +91,17 @@ def _stored_plan(folder: Path) -> Plan | None:
     try:
         if not path.exists():
             if folder.is_dir() and any(folder.iterdir()):
-                raise WrongArgumentError(
+                raise BadInputError(
                     f"{folder} is not empty, and has no {_PLAN_FILE}. Choose a new folder."
                 )
             return None
         plan = msgspec.json.decode(path.read_bytes(), type=Plan)
     except OSError as e:
-        raise TrialError(f"Cannot read {path}: {e.strerror}.") from e
+        raise CommandError(f"Cannot read {path}: {e.strerror}.") from e
     except msgspec.DecodeError as e:
-        raise TrialError(f"{path} is damaged: {e}. Restore it from your backup.") from e
+        raise CommandError(f"{path} is damaged: {e}. Restore it from your backup.") from e
     if plan.version != _VERSION:
-        raise TrialError(f"A newer ledgermq has written {path}. Use that version.")
+        raise CommandError(f"A newer ledgermq has written {path}. Use that version.")
     return plan
 
 
@@ -109,7 +109,7 @@ def _planned(folder: Path, before: Plan | None, hosts: Sequence[str]) -> Plan:
     if before:
         return before.with_hosts(checked_hosts(hosts)) if hosts else before
     if not hosts or is_ip(str(folder)):
-        raise WrongArgumentError(
+        raise BadInputError(
             "Name a new folder, and then three or five machines:"
             f" {program('ledgermq')} init prod 192.168.0.11 192.168.0.12 192.168.0.13"
         )
@@ -126,15 +126,15 @@ def _with_options(
 ) -> Plan:
     """Return the plan with the options that are given; an empty one removes its setting."""
     if floating_ip and balancer:
-        raise WrongArgumentError("A group has one address: give --floating-ip or --group-address.")
+        raise BadInputError("A group has one address: give --floating-ip or --group-address.")
     if name is not None:
         plan = replace(plan, name=name and checked_host(name))
     if floating_ip:
         if not is_ip(floating_ip := checked_host(floating_ip)):
-            raise WrongArgumentError(f"--floating-ip {floating_ip} is not an IP address.")
+            raise BadInputError(f"--floating-ip {floating_ip} is not an IP address.")
     elif balancer:
         if not (place := split_address(balancer)):
-            raise WrongArgumentError(
+            raise BadInputError(
                 f"--group-address {balancer!a} is not the HOST:PORT of a load balancer. For an"
                 " address that the leader takes, use --floating-ip."
             )
@@ -142,7 +142,7 @@ def _with_options(
     if floating_ip is not None or balancer is not None:
         plan = replace(plan, floating_ip=floating_ip or "", balancer=balancer or "")
     if any(plan.floating_ip == each.host for each in plan.machines):
-        raise WrongArgumentError(
+        raise BadInputError(
             f"The floating IP {plan.floating_ip} is the address of a machine. Choose an unused one."
         )
     return plan if allows_plain is None else replace(plan, allows_plain=allows_plain)
@@ -152,7 +152,7 @@ def _authority(folder: Path, *, is_new: bool) -> "Authority":
     try:
         from .certificates import Authority  # noqa: PLC0415 (slow, and an extra on some CPUs)
     except ImportError as e:
-        raise TrialError(f"init needs the package {e.name}: pip install cryptography") from e
+        raise CommandError(f"init needs the package {e.name}: pip install cryptography") from e
     if is_new:
         return Authority.create()
     path = folder / _CA_KEY_FILE
@@ -160,7 +160,7 @@ def _authority(folder: Path, *, is_new: bool) -> "Authority":
         return Authority.load(path.read_bytes())
     except (OSError, ValueError) as e:
         problem = e.strerror if isinstance(e, OSError) else "it is damaged"
-        raise TrialError(
+        raise CommandError(
             f"Cannot read the CA's key {path}: {problem}. Restore it from your backup; the cluster"
             " trusts no other CA."
         ) from e

@@ -10,12 +10,12 @@ from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import encryption
-from ledgermq.local.errors import TrialError
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials
 from ledgermq.remoting.bodies.route import ClusterInfo, KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.tooling.errors import CommandError
 
 _TIMEOUT_S = 1.0
 # Then comes an empty frame of settings.
@@ -40,7 +40,7 @@ class Server:
             self._keys = keys or find_credentials()
             self._tls = tls or encryption(None, uses_profile=False)
         except LedgerMQError as e:
-            raise TrialError(str(e)) from e
+            raise CommandError(str(e)) from e
         self._socket: socket.socket | None = None
         self._decoder = frame.CommandDecoder()
         self._one_question = threading.Lock()

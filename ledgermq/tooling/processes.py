@@ -15,7 +15,7 @@ from typing import NoReturn, TypeVar
 
 import psutil
 
-from ledgermq.local.errors import TrialError
+from ledgermq.tooling.errors import CommandError
 
 log = logging.getLogger(__name__)
 
@@ -213,7 +213,7 @@ def end_all(processes: Mapping[str, int], timeout_s: float = STOP_TIMEOUT_S) -> 
     """Send SIGTERM to labelled processes and wait; kill -9 each that does no work for the timeout.
 
     Raises:
-        TrialError: a process belongs to another user.
+        CommandError: a process belongs to another user.
     """
     for label, pid in processes.items():
         send_signal(label, pid, signal.SIGTERM)
@@ -235,7 +235,7 @@ def kill_all(processes: Mapping[str, int]) -> None:
     """Send SIGKILL to labelled processes and wait until they have ended.
 
     Raises:
-        TrialError: a process belongs to another user.
+        CommandError: a process belongs to another user.
     """
     for label, pid in processes.items():
         send_signal(label, pid, signal.SIGKILL)
@@ -246,12 +246,12 @@ def send_signal(label: str, pid: int, number: signal.Signals) -> None:
     """Send a signal, unless the process has ended.
 
     Raises:
-        TrialError: it belongs to another user.
+        CommandError: it belongs to another user.
     """
     try:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
     except PermissionError as e:
-        raise TrialError(
+        raise CommandError(
             f"{label} (pid {pid}) is another user's: stop it as that user, or as root."
         ) from e

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 import ledgermq
-from ledgermq.local.errors import TrialError
+from ledgermq.tooling.errors import CommandError
 
 from .confs import BROKER_CONF, INSTALL, NAMESRV_CONF, PROXY_CONF, STATE
 
@@ -47,7 +47,7 @@ def unit_files(floating_ip: str) -> dict[Path, bytes]:
     # A wheel has them in the package, and a checkout in deploy/.
     shipped = next((f for f in (package / "units", package.parent / "deploy") if f.is_dir()), None)
     if shipped is None:
-        raise TrialError(f"This installation has no systemd units. {INSTALL_ADVICE}")
+        raise CommandError(f"This installation has no systemd units. {INSTALL_ADVICE}")
     files = {UNIT_FOLDER / unit.name: unit.read_bytes() for unit in shipped.glob("*.service")}
     if floating_ip:
         name = "floating-ip.conf"
@@ -66,19 +66,19 @@ def own_installation() -> Path:
     """Return the folder whose bin/ has this installation's servers.
 
     Raises:
-        TrialError: the units could not run them.
+        CommandError: the units could not run them.
     """
     scripts = Path(sysconfig.get_path("scripts"))
     parts = (scripts, Path(ledgermq.__file__).parent, Path(sys.executable), Path(sys.base_prefix))
     if hidden := hidden_path(parts):
-        raise TrialError(
+        raise CommandError(
             f"The services cannot see home folders, and this installation needs {hidden}."
             f" {INSTALL_ADVICE}"
         )
     if not (scripts / "mqbroker").is_file():
-        raise TrialError(f"{scripts} has no mqbroker. {INSTALL_ADVICE}")
+        raise CommandError(f"{scripts} has no mqbroker. {INSTALL_ADVICE}")
     if os.path.lexists(INSTALL) and (INSTALL / "bin").resolve() != scripts.resolve():
-        raise TrialError(
+        raise CommandError(
             f"The services run {INSTALL}, and this is another installation. Use {INSTALL}/bin/"
             f"ledgermq, or change the link first: ln -sfT {scripts.parent} {INSTALL}"
         )
@@ -102,7 +102,7 @@ def run(
     """Run a command without the caller's variables; return its exit code and its output.
 
     Raises:
-        TrialError: it cannot be started, or does not end.
+        CommandError: it cannot be started, or does not end.
     """
     env = {"PATH": f"{os.environ.get('PATH', '')}:{_SBIN}".lstrip(":"), "LC_ALL": "C.UTF-8"}
     try:
@@ -115,14 +115,14 @@ def run(
         )  # fmt: skip
     except OSError as e:
         who, advice = (f" as the user {USER}", f" {INSTALL_ADVICE}") if user else ("", "")
-        raise TrialError(f"Cannot run {command[0]}{who}: {e.strerror}.{advice}") from e
+        raise CommandError(f"Cannot run {command[0]}{who}: {e.strerror}.{advice}") from e
     except subprocess.TimeoutExpired as e:
-        raise TrialError(f"{' '.join(command)} did not end within {_COMMAND_S} s.") from e
+        raise CommandError(f"{' '.join(command)} did not end within {_COMMAND_S} s.") from e
     return done.returncode, done.stdout.strip()
 
 
 def require(command: Sequence[str]) -> None:
-    """Run a command as `run` does, and raise TrialError if it fails."""
+    """Run a command as `run` does, and raise CommandError if it fails."""
     code, output = run(command)
     if code:
-        raise TrialError(f"{' '.join(command)} has failed:\n{output}")
+        raise CommandError(f"{' '.join(command)} has failed:\n{output}")

@@ -3,27 +3,22 @@
 import json
 import shlex
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 
 from ledgermq.admin.command import find_name_servers
+from ledgermq.admin.duration import Duration
 from ledgermq.base.net.addresses import split_address
-from ledgermq.local.chaos.command import prepare_folder
-from ledgermq.local.chaos.results import drill_verdict
-from ledgermq.local.chaos.results.record import RunRecord
-from ledgermq.local.chaos.results.verdict import FAILED, NOT_TESTED, PASSED
-from ledgermq.local.cluster.typed import program
-from ledgermq.local.commands.current import (
-    chosen_name_servers,
-    local_cluster_for_load,
-    name_servers_option,
-    quiet_clients,
-)
-from ledgermq.local.commands.faults import duration_ms
-from ledgermq.local.errors import TrialError, WrongArgumentError
-from ledgermq.local.load import own_topic
 from ledgermq.process.printable import printable
+from ledgermq.tooling.command_line import name_servers_option, program
+from ledgermq.tooling.errors import BadInputError, CommandError
+from ledgermq.tooling.load import own_topic, quiet_clients
+from ledgermq.tooling.report import drill_verdict
+from ledgermq.tooling.report.folder import prepare_folder
+from ledgermq.tooling.report.record import RunRecord
+from ledgermq.tooling.report.verdict import FAILED, NOT_TESTED, PASSED
 
 from .group import BrokerGroup, Member
 from .run import Drill, Plan
@@ -31,17 +26,7 @@ from .shell import filled
 
 TOPIC = "ledgermq-drill"
 _EXIT_CODES = {PASSED: 0, FAILED: 1, NOT_TESTED: 6}
-_LONGEST_MS = 3_600_000
-
-
-def _duration(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
-    if text is None:
-        return None
-    if not (ms := duration_ms(text)) or ms > _LONGEST_MS:
-        raise click.BadParameter(
-            f"{text!r} is not a time from 1ms to 3600s. Give it with its unit, as 3s or 500ms"
-        )
-    return ms
+_TIME = Duration(0.001, 3600)
 
 
 @click.command()
@@ -61,11 +46,11 @@ def _duration(_context: click.Context, _option: click.Parameter, text: str | Non
     " or an error.",
 )  # fmt: skip
 @click.option(
-    "--max-pause", "limit_ms", callback=_duration, metavar="TIME",
+    "--max-pause", "limit_s", type=_TIME,
     help="Fail if sends or deliveries pause for longer, such as 3s or 500ms.",
 )  # fmt: skip
 @click.option(
-    "--timeout", "timeout_ms", callback=_duration, default="60s", show_default=True, metavar="TIME",
+    "--timeout", "timeout_s", type=_TIME, default="60s", show_default=True,
     help="The time for each command, for the failover, and for the old leader's return.",
 )  # fmt: skip
 @click.option("--yes", is_flag=True, help="Do not ask.")
@@ -74,14 +59,16 @@ def _duration(_context: click.Context, _option: click.Parameter, text: str | Non
     "--out", type=click.Path(file_okay=False, path_type=Path), default="drill-report",
     show_default=True, help="Folder for report.html and report.json.",
 )  # fmt: skip
+@click.pass_obj
 def drill(
+    choose_name_servers: Callable[[str | None], str],
     *,
     name_server: str | None,
     name: str,
     fault: str | None,
     repair: str | None,
-    limit_ms: int | None,
-    timeout_ms: int,
+    limit_s: float | None,
+    timeout_s: float,
     yes: bool,
     as_json: bool,
     out: Path,
@@ -94,11 +81,10 @@ def drill(
     Exit codes: 0 passed, 1 failed or refused, 6 not tested, because the term did not rise.
     """
     if any(line is not None and not line.strip() for line in (fault, repair)):
-        raise WrongArgumentError("--fault or --repair is empty. Give a command line, in quotes.")
+        raise BadInputError("--fault or --repair is empty. Give a command line, in quotes.")
     if repair and not fault:
-        raise WrongArgumentError("--repair undoes a --fault. A hand-over needs no repair.")
-    addresses, settings = chosen_name_servers(name_server)
-    servers = find_name_servers(addresses or local_cluster_for_load(settings).settings.name_server)
+        raise BadInputError("--repair undoes a --fault. A hand-over needs no repair.")
+    servers = find_name_servers(choose_name_servers(name_server))
     addresses = ";".join(servers)
     quiet_clients()
     with BrokerGroup(servers, name.strip()) as group:
@@ -106,7 +92,7 @@ def drill(
         host, _ = split_address(leader.address) or (leader.address, 0)
         values = {"host": host, "node": leader.status.node}
         commands = filled(fault or "", values), filled(repair or "", values)
-        plan = Plan(*commands, limit_ms, timeout_ms / 1000)
+        plan = Plan(*commands, round(limit_s * 1000) if limit_s else None, timeout_s)
         _announce(addresses, group, leader, plan)
         if not yes:
             _confirm()
@@ -131,12 +117,12 @@ def _announce(addresses: str, group: BrokerGroup, leader: Member, plan: Plan) ->
 def _confirm() -> None:
     click.echo("All clients of this group will pause. Go on? [y/N] ", nl=False, err=True)
     if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
-        raise TrialError("No drill. To run it without the question, give --yes.")
+        raise CommandError("No drill. To run it without the question, give --yes.")
 
 
 def _report(record: RunRecord, out: Path, *, as_json: bool) -> int:
     """Print the verdict and write the report; return the exit code."""
-    from ledgermq.local.chaos.results.report import write_report  # noqa: PLC0415 (slow to import)
+    from ledgermq.tooling.report.report import write_report  # noqa: PLC0415 (slow to import)
 
     found = record.drill
     assert found

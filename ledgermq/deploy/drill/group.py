@@ -12,11 +12,11 @@ from ledgermq.client.admin.brokers import runtime_infos, transfer_leadership
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.connection.signing import keys_of
-from ledgermq.local.errors import TrialError, WrongArgumentError
-from ledgermq.local.machine.ready import lag
 from ledgermq.process.printable import printable
 from ledgermq.remoting.bodies.route import NO_VOTE
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.tooling.errors import BadInputError, CommandError
+from ledgermq.tooling.ready import lag
 
 # A member that is cut off delays each poll by this time.
 _STATUS_MS = 1000
@@ -53,7 +53,7 @@ class BrokerGroup:
         name: "" for the only one that the name servers know.
 
     Raises:
-        TrialError, ClientError: there is no such group, or no name server responds.
+        CommandError, ClientError: there is no such group, or no name server responds.
     """
 
     def __init__(self, name_servers: list[str], name: str) -> None:
@@ -78,12 +78,12 @@ class BrokerGroup:
     def _find(self) -> None:
         groups = self._runner.run(self._session.cluster_info()).broker_addr_table
         if not groups:
-            raise TrialError(f"No broker is registered at {self._session.name_server}.")
+            raise CommandError(f"No broker is registered at {self._session.name_server}.")
         if len(groups) == 1 and not self.name:
             [self.name] = groups
         if self.name not in groups:
             problem = f"There is no broker group {self.name}" if self.name else "Choose a group"
-            raise WrongArgumentError(
+            raise BadInputError(
                 printable(f"{problem}. Give -b with one of these: {', '.join(sorted(groups))}")
             )
         self.cluster = groups[self.name].cluster
@@ -142,23 +142,23 @@ class BrokerGroup:
         """Return the leader of a group whose members are all up and have caught up.
 
         Raises:
-            TrialError: a failover could stop the group, or it has none.
+            CommandError: a failover could stop the group, or it has none.
         """
         poll = self.poll()
         for error in poll.errors.values():
             if isinstance(error, PeerError) and error.code == ResponseCode.NO_PERMISSION:
-                raise TrialError(
+                raise CommandError(
                     printable(f"{self.name} rejects the request for its state: {error.remark}")
                     + "\nA drill needs an operator's keys: set LEDGERMQ_PROFILE."
                 )
         if "" in poll.members or (poll.leader and not poll.leader.status.peers):
-            raise TrialError(
+            raise CommandError(
                 f"No drill: {printable(self.name)} is a master, a group of one, or a Java broker."
             )
         if troubles := self.troubles(poll):
             causes = [f"{name} {trouble}" for name, trouble in troubles.items()]
             causes += [str(error) for error in poll.errors.values()]
-            raise TrialError(
+            raise CommandError(
                 "No drill: all members must be up and have caught up, but "
                 + printable("; ".join(causes))
                 + ". See: mqadmin groupStatus"

@@ -11,9 +11,9 @@ from ledgermq import sync
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.failover import is_failover
 from ledgermq.client.errors import AdminError
-from ledgermq.local.errors import TrialError
-from ledgermq.local.machine.processes import interrupts_held
 from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.processes import interrupts_held
 
 from .load import Shape
 
@@ -32,7 +32,7 @@ def own_topic(
     Its name is random, so loads on several machines do not take each other's messages.
 
     Raises:
-        TrialError: the topic or the consumer group cannot be created.
+        CommandError: the topic or the consumer group cannot be created.
     """
     topic = f"{prefix}-{secrets.token_hex(4)}"
     shape = Shape(topic, 1 if broker_group else 4, consumes=True, broker_group=broker_group)
@@ -45,7 +45,7 @@ def own_topic(
                     is_created = True
                     admin.create_group(shape.consumer_group, cluster=cluster)
             except LedgerMQError as e:
-                raise TrialError(f"Cannot create the topic and the group {topic}: {e}") from e
+                raise CommandError(f"Cannot create the topic and the group {topic}: {e}") from e
             yield shape
         finally:
             if is_created:

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import psutil
 
-from ledgermq.local.errors import TrialError
+from ledgermq.tooling.errors import CommandError
 
 # Other braces, and the shell's ${host}, stay as they are.
 _PLACEHOLDER = re.compile(r"(?<!\$)\{(host|node)\}")
@@ -20,12 +20,12 @@ def filled(command: str, values: Mapping[str, str]) -> str:
     """Return a command line with the values of {host} and {node}.
 
     Raises:
-        TrialError: a value is no plain name or address. Servers supply it, so it is not trusted.
+        CommandError: a value is no plain name or address. Servers supply it, so it is not trusted.
     """
 
     def value_of(found: re.Match[str]) -> str:
         if not _PLAIN.fullmatch(value := values[found[1]]):
-            raise TrialError(
+            raise CommandError(
                 f"No drill: the leader's {found[0]} is {value!a}, which is not a plain name or"
                 " address. Check the brokers' brokerIP1 and dLegerSelfId."
             )

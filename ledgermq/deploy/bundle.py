@@ -13,7 +13,7 @@ from typing import Final
 from ledgermq.base.config.properties import decode, parse_all
 from ledgermq.base.errors import why_unreadable
 from ledgermq.base.net.addresses import is_ip, split_address
-from ledgermq.local.errors import TrialError, WrongArgumentError
+from ledgermq.tooling.errors import BadInputError, CommandError
 
 from .confs import ADDRESS_COMMAND, BROKER_CONF, CA_FILE, NAMESRV_CONF, PROXY_CONF, SERVER_FILE
 
@@ -69,28 +69,26 @@ def unpack(path: Path) -> dict[str, bytes]:
     """Return the files of a bundle by their names. Nothing else in it is read.
 
     Raises:
-        WrongArgumentError: it cannot be read, or is not a complete bundle.
-        TrialError: there is no room for a temporary file.
+        BadInputError: it cannot be read, or is not a complete bundle.
+        CommandError: there is no room for a temporary file.
     """
     try:
         with path.open("rb") as file:
             packed = file.read(_MAX_BYTES)
     except OSError as e:
-        raise WrongArgumentError(
-            f"Cannot read {path}: {why_unreadable(e, 'Correct the path')}"
-        ) from e
+        raise BadInputError(f"Cannot read {path}: {why_unreadable(e, 'Correct the path')}") from e
     try:
         with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
             files = {name: _member(archive, name) for name in _FILES}
         _check(files)
     except (tarfile.TarError, ValueError) as e:
         problem = e if isinstance(e, ValueError) else "it is no complete tar file"
-        raise WrongArgumentError(
+        raise BadInputError(
             f"{path} is not a bundle: {problem}. Copy a file such as n0.bundle from the folder of"
             " `ledgermq init`."
         ) from e
     except OSError as e:
-        raise TrialError(
+        raise CommandError(
             f"Cannot write a temporary file to check {path}: {e.strerror}. If the disk is full,"
             " free some room, or set TMPDIR to another folder."
         ) from e

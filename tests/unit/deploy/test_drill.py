@@ -4,12 +4,12 @@ import time
 
 import pytest
 
-from ledgermq.local.chaos.results.drill_verdict import drill_json
-from ledgermq.local.chaos.results.figures import MS, S
-from ledgermq.local.chaos.results.record import DrillRecord, Fault, RunRecord
-from ledgermq.local.chaos.results.report import as_html
-from ledgermq.local.drill import shell
-from ledgermq.local.errors import TrialError
+from ledgermq.deploy.drill import shell
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.report.drill_verdict import drill_json
+from ledgermq.tooling.report.figures import MS, S
+from ledgermq.tooling.report.record import DrillRecord, Fault, RunRecord
+from ledgermq.tooling.report.report import as_html
 
 
 def times(pause_ms: int) -> list[int]:
@@ -66,7 +66,7 @@ def test_only_the_two_placeholders_are_filled(host):
 )
 def test_a_value_that_is_not_plain_is_refused_where_it_is_used(value):
     for name in ("host", "node"):
-        with pytest.raises(TrialError, match="not a plain name"):
+        with pytest.raises(CommandError, match="not a plain name"):
             shell.filled(f"echo {{{name}}}", {name: value})
     assert shell.filled("echo {node}", {"host": value, "node": "n0"}) == "echo n0"
 

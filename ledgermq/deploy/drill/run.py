@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 from ledgermq import SendResult
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.local.chaos.results.figures import MS, RECOVERY_NS, S, many
-from ledgermq.local.chaos.results.record import DrillRecord, Fault, RunRecord
-from ledgermq.local.errors import TrialError
-from ledgermq.local.load import CHECK_S, Load, Shape
-from ledgermq.local.machine.processes import interrupts_held
-from ledgermq.local.machine.waiting import wait_for
+from ledgermq.tooling.errors import CommandError
+from ledgermq.tooling.load import CHECK_S, Load, Shape
+from ledgermq.tooling.processes import interrupts_held
+from ledgermq.tooling.report.figures import MS, RECOVERY_NS, S, many
+from ledgermq.tooling.report.record import DrillRecord, Fault, RunRecord
+from ledgermq.tooling.waiting import wait_for
 
 from . import shell
 from .group import BrokerGroup, Member, Poll
@@ -61,7 +61,7 @@ class Drill:
         """Run it with a load of this shape. The repair runs whatever follows the fault's start.
 
         Raises:
-            TrialError: the load or the group did not work before the fault.
+            CommandError: the load or the group did not work before the fault.
         """
         record, found = self._record, self._found
         with Load(name_servers, shape, self._note_send, self._note_arrival) as load:
@@ -115,11 +115,11 @@ class Drill:
 
     def _warm_up(self, load: Load) -> None:
         if not self._await_flow(load):
-            raise TrialError(f"No drill: even without a fault, {self._found.problems[0]}")
+            raise CommandError(f"No drill: even without a fault, {self._found.problems[0]}")
         time.sleep(_CALM_S)
         # The user has confirmed this leader, perhaps long ago, and the commands name it.
         if (now := self._group.require_health()).status.term != self._found.term:
-            raise TrialError("No drill: the group has had an election meanwhile. Run it again.")
+            raise CommandError("No drill: the group has had an election meanwhile. Run it again.")
         self._leader = now
 
     def _cause_fault(self) -> None:

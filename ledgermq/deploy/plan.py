@@ -15,7 +15,7 @@ from ledgermq.base.net.addresses import (
     split_address,
     without_brackets,
 )
-from ledgermq.local.errors import WrongArgumentError
+from ledgermq.tooling.errors import BadInputError
 
 CLUSTER: Final = "RaftCluster"
 GROUP: Final = "RaftNode00"
@@ -88,12 +88,12 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return the plan with these hosts, of which one may be new; that one comes last.
 
         Raises:
-            WrongArgumentError: more has changed.
+            BadInputError: more has changed.
         """
         kept = tuple(each for each in self.machines if each.host in hosts)
         gone = [each for each in self.machines if each not in kept]
         if len(hosts) != len(self.machines) or len(gone) > 1:
-            raise WrongArgumentError(
+            raise BadInputError(
                 f"This cluster has the machines {' '.join(each.host for each in self.machines)}."
                 " Name the same ones, or replace one of them. For another cluster, choose another"
                 " folder."
@@ -112,7 +112,7 @@ def checked_host(text: str) -> str:
     """Return a host in its usual spelling, without brackets.
 
     Raises:
-        WrongArgumentError: other machines cannot reach a host of this name, or no certificate can
+        BadInputError: other machines cannot reach a host of this name, or no certificate can
             have it.
     """
     host = without_brackets(text).lower().removesuffix(".")
@@ -126,13 +126,13 @@ def checked_host(text: str) -> str:
         and all(0 < len(label) <= _LONGEST_LABEL and label[0] != "-" for label in labels)
     )
     if not (is_address or is_name):
-        raise WrongArgumentError(
+        raise BadInputError(
             f"{text!a} is no IP address or host name. Give it without a port, as 192.168.0.11 or"
             " mq1.example.com."
         )
     address = ip_address(host) if is_address else None
     if is_loopback(host) or (address and (address.is_unspecified or address.is_multicast)):
-        raise WrongArgumentError(
+        raise BadInputError(
             f"Other machines cannot reach a machine at {text}. Give its address in your network."
             " For a cluster on this machine, use `ledgermq start`."
         )
@@ -143,9 +143,9 @@ def checked_hosts(texts: Sequence[str]) -> list[str]:
     """Return the hosts of a cluster's machines; raises as `checked_host`."""
     hosts = [checked_host(text) for text in texts]
     if twice := next((host for host in hosts if hosts.count(host) > 1), None):
-        raise WrongArgumentError(f"{twice} is named twice. Each broker needs its own machine.")
+        raise BadInputError(f"{twice} is named twice. Each broker needs its own machine.")
     if len(hosts) not in _SIZES:
-        raise WrongArgumentError(
+        raise BadInputError(
             f"Name three or five machines, not {len(hosts)}: three survive the loss of one, and"
             " five the loss of two."
         )

@@ -12,10 +12,10 @@ import click
 
 from ledgermq.base.flush import write_durably
 from ledgermq.base.net.listening import port_trouble
-from ledgermq.local.errors import TrialError, WrongArgumentError
-from ledgermq.local.machine import processes, ready
-from ledgermq.local.machine.waiting import wait_for
 from ledgermq.process.printable import printable
+from ledgermq.tooling import processes, ready
+from ledgermq.tooling.errors import BadInputError, CommandError
+from ledgermq.tooling.waiting import wait_for
 
 from . import service
 from .bundle import CONFS, BrokerConf, unpack, values_in
@@ -38,7 +38,7 @@ def join(bundle: Path) -> None:
     files = unpack(bundle)
     broker = BrokerConf(values_in(files[BROKER_CONF]))
     if os.geteuid():
-        raise TrialError("join creates a user and services, so it needs root. Run it with sudo.")
+        raise CommandError("join creates a user and services, so it needs root. Run it with sudo.")
     installation = service.own_installation()
     try:
         _check_machine(bundle, broker)
@@ -52,7 +52,7 @@ def join(bundle: Path) -> None:
             return
         _install_units(broker)
     except OSError as e:
-        raise TrialError(
+        raise CommandError(
             f"Cannot install {e.filename or bundle}: {e.strerror}. Correct that, and join again."
         ) from e
     _start()
@@ -64,7 +64,7 @@ def _check_machine(bundle: Path, broker: BrokerConf) -> None:
     """Refuse another member's bundle. Behind NAT, no address of a bundle is the machine's own."""
     own = [node for node, host in broker.hosts.items() if not port_trouble(host, 0)]
     if own and broker.node not in own:
-        raise WrongArgumentError(
+        raise BadInputError(
             printable(
                 f"{bundle} is for {broker.hosts[broker.node]}, and this machine is"
                 f" {broker.hosts[own[0]]}. Use {own[0]}.bundle here."
@@ -84,7 +84,7 @@ def _check_existing(bundle: Path, files: Mapping[str, bytes], broker: BrokerConf
         owner = f"the node {node}, not of {broker.node}"
     else:
         return
-    raise TrialError(
+    raise CommandError(
         printable(
             f"{ETC} has the files of {owner}, so nothing of {bundle} was installed. If this machine"
             f" is to start again, stop its services, and move {ETC} and {STATE} away."
@@ -152,7 +152,7 @@ def _check_as(user: pwd.struct_passwd) -> None:
     for name, option in checks:
         code, output = service.run([*_command(name), option], user, STATE / Path(name).stem)
         if code:
-            raise TrialError(
+            raise CommandError(
                 f"As the user {USER}, {' '.join(_command(name))} {option} has failed:\n{output}\n"
                 "Nothing was started. Correct that, and join again."
             )
@@ -198,9 +198,9 @@ def _start() -> None:
 
     if code:
         _require_running()
-        raise TrialError(f"systemctl has failed:\n{output}")
+        raise CommandError(f"systemctl has failed:\n{output}")
     if not wait_for(has_started, _START_S):
-        raise TrialError(
+        raise CommandError(
             f"The servers do not respond after {_START_S:.0f} s. See `ledgermq ready`, and the logs"
             " in /var/log/ledgermq."
         )
@@ -211,7 +211,7 @@ def _require_running() -> None:
     for unit in UNITS.values():
         if service.run(["systemctl", "is-active", "--quiet", unit])[0]:
             log = ["journalctl", "--no-pager", "-o", "cat", "-n", str(_LOG_LINES), "-u", unit]
-            raise TrialError(f"{unit} does not run. Its last lines:\n{service.run(log)[1]}")
+            raise CommandError(f"{unit} does not run. Its last lines:\n{service.run(log)[1]}")
 
 
 def _tell_state(broker: BrokerConf) -> None:

@@ -1,0 +1,35 @@
+"""The names under which the reader can type our commands, and the options that they share."""
+
+import os
+import shlex
+import shutil
+import sysconfig
+from pathlib import Path
+
+import click
+
+# fast-try.sh and the scripts in bin/ set it, because their readers type those.
+_CHECKOUT = "LEDGERMQ_CHECKOUT"
+
+NAME_SERVERS_HELP = (
+    "Name servers, joined by ';'. Default: $NAMESRV_ADDR, else those of $LEDGERMQ_PROFILE, else the"
+    " local cluster."
+)
+name_servers_option = click.option(
+    "-n", "--namesrvAddr", "name_server", metavar="HOST:PORT", help=NAME_SERVERS_HELP
+)
+
+
+def own_name() -> str:
+    """Return the name under which `ledgermq` was called."""
+    return "fast-try.sh" if _CHECKOUT in os.environ else "ledgermq"
+
+
+def program(name: str) -> str:
+    """Return how to call "ledgermq", "mqadmin" or another command of the package."""
+    if checkout := os.environ.get(_CHECKOUT):
+        path = own_name() if name == "ledgermq" else f"bin/{name}"
+        return f"./{path}" if Path.cwd() == Path(checkout) else f'"{checkout}/{path}"'
+    installed = Path(sysconfig.get_path("scripts"), name)
+    found = shutil.which(name)
+    return name if found and Path(found) == installed else shlex.quote(str(installed))
