@@ -28,6 +28,7 @@ from ledgermq.client.profile import PROFILE_VARIABLE, profile_name_servers
 from ledgermq.process.event_loop import PlainLoop
 from ledgermq.process.printable import printable
 
+from .duration import Duration
 from .output import on_terminal, print_line, warn
 
 if TYPE_CHECKING:
@@ -185,8 +186,7 @@ def _shared_options(*, modifies: bool, asks: bool) -> Iterator[Callable[[Any], A
         yield click.option(
             "--watch",
             "watch_s",
-            type=click.FloatRange(min=0.1),
-            metavar="SECONDS",
+            type=Duration(0.1),
             help="Repeat until Ctrl-C.",
         )
 

@@ -24,7 +24,7 @@ class Duration(click.FloatRange):
             seconds = float(found[1]) / _PER_SECOND[found[2] or "s"]
             if (self.min or 0) <= seconds <= (self.max or seconds):
                 return seconds
-        limits = f"from {self.min}s to {self.max:g}s" if self.max else f"of at least {self.min}s"
+        limits = f"from {self.min} to {self.max:g} s" if self.max else f"of at least {self.min} s"
         raise click.BadParameter(
             f"{value!r} is not a time {limits}. Give seconds, as in 3 or 3s, or milliseconds, as"
             " in 1500ms.",

@@ -10,6 +10,8 @@ import click
 from ledgermq.client.admin.session import Session, present_leaders
 from ledgermq.client.errors import AdminError
 
+from .duration import Duration
+
 TOPIC = click.option("-t", "--topic", required=True, help="Topic name.")
 CLUSTER = click.option(
     "-c", "--clusterName", "--cluster", "cluster", help="Every group of this cluster."
@@ -34,11 +36,11 @@ MESSAGE_ID = click.option("-i", "--msgId", "msg_id", required=True, help="Messag
 # A busy Java broker needs several seconds for its statistics (28, 317).
 TIMEOUT = click.option(
     "--timeout",
-    "timeout_s",
-    type=click.IntRange(1, 3600),
-    default=30,
+    "timeout_ms",
+    type=Duration(1, 3600),
+    callback=lambda _ctx, _option, seconds: round(seconds * 1000),
+    default="30s",
     show_default=True,
-    metavar="SECONDS",
     help="How long to wait for each response of a server.",
 )
 

@@ -17,6 +17,7 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.chart import rate_chart
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.duration import Duration
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import AdminError
@@ -104,8 +105,14 @@ def mean_ms(times: Counter[int]) -> float:
 @click.option(
     "-g", "--group", default="benchmark_consumer", show_default=True, help="Consumer group."
 )
-@click.option("--duration", "duration_s", type=click.FloatRange(0.1), help="Seconds.")
-@click.option("--interval", "interval_s", type=click.FloatRange(0.1), default=1.0, help="Seconds.")
+@click.option("--duration", "duration_s", type=Duration(0.1), help="How long it runs.")
+@click.option(
+    "--interval",
+    "interval_s",
+    type=Duration(0.1),
+    default=1,
+    help="The time between two lines of output.",
+)
 @click.option("--chart", type=click.Path(dir_okay=False, path_type=Path), help="Write an SVG file.")
 async def benchmark(
     common: CommonOptions,

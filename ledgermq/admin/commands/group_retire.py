@@ -87,11 +87,11 @@ async def retire_group(
     ordered: bool,
     lost: bool,
     is_confirmed: bool,
-    timeout_s: int,
+    timeout_ms: int,
 ) -> None:
     """Ask, move the topics, wait until the group is empty, and carry its dead letters."""
     name = broker_name.strip()
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
         if lost:
             await _give_up(common, session, name, is_confirmed=is_confirmed)
             return

@@ -35,10 +35,10 @@ from ledgermq.remoting.bodies.layout import Phase
 @click.option("-b", "--brokerName", "name", help="Also what blocks this group's retirement.")
 @TIMEOUT
 async def cut_status(
-    common: CommonOptions, topic: str | None, name: str | None, timeout_s: int
+    common: CommonOptions, topic: str | None, name: str | None, timeout_ms: int
 ) -> None:
     """Ask the leaders that respond, so that the command works while a group is down."""
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
         brokers = await _responding(session)
         leaders = {broker.name: broker.address for broker in brokers if broker.is_own}
         found = await topic_cuts(session, leaders, topic and topic.strip())

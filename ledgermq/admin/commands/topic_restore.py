@@ -83,13 +83,13 @@ async def restore_topic(
     names: str | None,
     files: Sequence[Path],
     generations: Sequence[str],
-    timeout_s: int,
+    timeout_ms: int,
 ) -> None:
     """Find the topic in the archive, check the target, fill it, and open it."""
     topic, name = topic.strip(), _target_name(topic if new is None else new)
     until_ms, since_ms = _past_time(until), _past_time(since) or 0
     only = {part.strip() for part in (names or "").split(",")} - {""}
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
         brokers = await despite_failover(lambda: _brokers(session, name))
         configs = archives.configurations(files, brokers.values())
         hours = min(config.tiered_store_file_reserved_hours for config in configs)

@@ -57,13 +57,13 @@ async def spread_topic(
     *,
     ordered: bool,
     is_confirmed: bool,
-    timeout_s: int,
+    timeout_ms: int,
 ) -> None:
     """Plan the move, ask, and return when the new layout accepts sends."""
     topic = topic.strip()
     if (cluster and names) or not (cluster or names or queues):
         raise click.UsageError("give either -c CLUSTER or -b GROUP,…, or only -w QUEUES")
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
 
         async def prepare() -> tuple[Move, bool]:
             brokers = await all_brokers(session)

@@ -11,6 +11,7 @@ from ledgermq.admin.cluster.cluster_state import brokers_of_side, read_cluster
 from ledgermq.admin.cluster.facts import Broker
 from ledgermq.admin.cluster.uncounted import uncounted
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.duration import Duration
 from ledgermq.admin.options import TIMEOUT
 from ledgermq.client.admin.groups import put_group, put_offset, stored_offsets
 from ledgermq.client.admin.session import Session
@@ -46,18 +47,17 @@ FIND_QUEUES_S = 60
 @click.option(
     "--pause",
     "pause_s",
-    type=click.IntRange(0),
-    default=FIND_QUEUES_S,
+    type=Duration(0),
+    default=f"{FIND_QUEUES_S}s",
     show_default=True,
-    metavar="SECONDS",
     help="How long topics are read-only. Consumers need up to 50 s to find new queues.",
 )
 @TIMEOUT
 async def copy(
-    common: CommonOptions, names: Sequence[str], back: bool, pause_s: int, timeout_s: int
+    common: CommonOptions, names: Sequence[str], back: bool, pause_s: float, timeout_ms: int
 ) -> None:
     """Create users, groups and read-only topics, wait, then make the topics writable."""
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
         old = await read_cluster(session, own=back)
         targets = await brokers_of_side(session, own=not back)
         topics, left_out = wanted_topics(old.brokers)
@@ -78,7 +78,7 @@ async def copy(
             created = f"{len(found.groups)} groups and {len(found.topics)} read-only topics"
             common.progress(f"{target.name}: {created} created")
         if any(found.to_open for found in plans.values()):
-            common.progress(f"Waiting {pause_s} s for consumers to find the new queues")
+            common.progress(f"Waiting {pause_s:g} s for consumers to find the new queues")
             await asyncio.sleep(pause_s)
         readers = await _readers(session, old.brokers, topics, groups)
         for target in targets:

@@ -52,11 +52,11 @@ async def drain(
     watch: bool,
     undo: bool,
     anyway: bool,
-    timeout_s: int,
+    timeout_ms: int,
 ) -> None:
     """Remove the broker's write permission; once it is empty, let no other broker wait for it."""
     name = broker_name.strip()
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
         if undo:
             await set_writable(session, name, writable=True)
             common.progress(f"Producers may use {name} again.")

@@ -24,9 +24,9 @@ from .steps import Step, steps
     """,
 )
 @TIMEOUT
-async def look(common: CommonOptions, timeout_s: int) -> None:
+async def look(common: CommonOptions, timeout_ms: int) -> None:
     """Query the name servers and brokers, then print the findings."""
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
         cluster = await read_cluster(session)
     found, needed = examine(cluster), needs(cluster)
     todo = steps(cluster, ";".join(common.name_servers))

@@ -45,11 +45,11 @@ from .order_values import order_value, put_order_value
 @ABANDON
 @TIMEOUT
 async def switch(
-    common: CommonOptions, topic: str, back: bool, abandon: Collection[str], timeout_s: int
+    common: CommonOptions, topic: str, back: bool, abandon: Collection[str], timeout_ms: int
 ) -> None:
     """Close the old queues and open the new ones; return when the old ones are consumed."""
     name = topic.strip()
-    async with common.session(timeout_s * 1000) as session:
+    async with common.session(timeout_ms) as session:
         steps = _Switch(session, name, back)
         old, new = await despite_failover(steps.sides)
         for broker in old:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from ledgermq.admin.duration import Duration
 from ledgermq.local.chaos.shrink import MAX_RUNS, Kinds, fails_alike, shrink
 from ledgermq.local.cluster.settings import link_host_problem
 from ledgermq.local.errors import TrialError, WrongArgumentError
@@ -65,9 +66,9 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
     " faults have ended, and the backlog is consumed.",
 )  # fmt: skip
 @click.option(
-    "--time-limit", type=click.IntRange(1), metavar="SECONDS",
+    "--time-limit", type=Duration(1),
     help="End the program after this time, which fails a run without --check. The set-up, the"
-    f" backlog and the check each get the same time. By default {SERVICE_TIME_LIMIT_S} with"
+    f" backlog and the check each get the same time. By default {SERVICE_TIME_LIMIT_S}s with"
     " --worker or --check, else no limit.",
 )  # fmt: skip
 @click.option(
@@ -120,7 +121,7 @@ def chaos(
     setup: str | None,
     workers: tuple[str, ...],
     check: str | None,
-    time_limit: int | None,
+    time_limit: float | None,
     shrinks: bool,
     kinds: tuple[str, ...],
     no_program_faults: bool,
@@ -239,7 +240,7 @@ def _command_line(plan: Plan, toxiproxy: Path | None) -> str:
         "--setup": [plan.setup],
         "--worker": plan.workers,
         "--check": [plan.check],
-        "--time-limit": [plan.time_limit_s],
+        "--time-limit": [plan.time_limit_s and str(plan.time_limit_s).removesuffix(".0")],
     }
     options = [word for name, each in values.items() for v in each if v for word in (name, str(v))]
     options += ["--no-program-faults"] if is_cluster_only else []

@@ -34,7 +34,7 @@ class Plan:
     expected: tuple[str, ...] = ()
     workers: tuple[str, ...] = ()
     check: str | None = None
-    time_limit_s: int | None = None
+    time_limit_s: float | None = None
     setup: str | None = None
 
     @property

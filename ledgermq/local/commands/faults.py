@@ -1,11 +1,11 @@
 """The commands that break a running cluster: `kill`, `pause`, `partition`, `latency` and others."""
 
-import re
 from collections.abc import Sequence
 from datetime import datetime
 
 import click
 
+from ledgermq.admin.duration import Duration
 from ledgermq.local.cluster import FIRST_GROUP, Cluster
 from ledgermq.local.cluster.layout import Node
 from ledgermq.local.cluster.obstacles import listed
@@ -18,7 +18,7 @@ from . import slow_leader
 from .current import running_cluster
 from .effects import watched
 
-_DURATION = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)(ms|s)|0", re.ASCII)
+_DELAY = Duration(0, network.MAX_DELAY_MS / 1000)
 
 group_option = click.option(
     "--group", default="", metavar="GROUP", help=f"The node's broker group; default: {FIRST_GROUP}."
@@ -158,7 +158,10 @@ def latency(words: tuple[str, ...], group: str) -> None:
         raise WrongArgumentError(
             "Name one or two brokers and a delay, such as: latency n0 n1 400ms"
         )
-    ms = _delay_ms(words[-1])
+    try:
+        ms = round(_DELAY(words[-1]) * 1000)
+    except click.BadParameter as e:
+        raise WrongArgumentError(f"The last word must be the delay. {e.message}") from e
     cluster, nodes = _linked(words[:-1], group, is_pair=len(words) == 3)
     pairs = network.pair_of(*nodes) if len(nodes) == 2 else network.around(cluster, nodes)
     victim, others = _ends(pairs)
@@ -171,21 +174,6 @@ def latency(words: tuple[str, ...], group: str) -> None:
 
     if watched(cluster, nodes, cause, tells_latency=True) and ms:
         _tell_heal(cluster)
-
-
-def duration_ms(text: str) -> int | None:
-    """Read a time with its unit, such as 400ms or 1.5s; None if it is none."""
-    found = _DURATION.fullmatch(text)
-    return round(float(found[1] or 0) * (1000 if found[2] == "s" else 1)) if found else None
-
-
-def _delay_ms(text: str) -> int:
-    if (ms := duration_ms(text)) is not None and ms <= network.MAX_DELAY_MS:
-        return ms
-    raise WrongArgumentError(
-        f"'{text}' is not a delay of up to {network.MAX_DELAY_MS // 1000} s. Give it last, with its"
-        " unit, such as 400ms or 1.5s."
-    )
 
 
 def _linked(

@@ -18,6 +18,7 @@ from ledgermq.local.cluster.settings import (
     DEPLOYMENTS,
     LOCAL_HOST,
     Settings,
+    chosen_port,
     ignored_host,
     on_free_ports,
 )
@@ -148,7 +149,7 @@ def _taken_proxy_port(settings: Settings) -> str:
     Its port is a popular one, and most clusters work without mqproxy. So a port in use fails the
     start only if the user has chosen that port.
     """
-    if os.environ.get("PROXY_PORT"):
+    if chosen_port(os.environ, "PROXY_PORT"):
         return ""
     for port in (settings.proxy_port, proxy(settings).metrics_port):
         if not is_free(without_brackets(settings.host), port):

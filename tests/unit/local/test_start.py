@@ -42,3 +42,11 @@ def test_the_port_for_consoles_is_opened_only_if_it_is_free(tmp_path: Path, user
     with socket.create_server(("127.0.0.1", port if user == "another program" else 0)):
         local._write_conf(node)
     assert f"toolsListenPort={port if user == 'nobody' else 0}\n" in node.conf.read_text()
+
+
+def test_a_kubernetes_service_named_proxy_does_not_insist_on_the_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PROXY_PORT", "tcp://127.0.0.1:8081")
+    with socket.create_server(("127.0.0.1", port := reserve_port())):
+        assert "without mqproxy" in start._taken_proxy_port(Settings(tmp_path, proxy_port=port))

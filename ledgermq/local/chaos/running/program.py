@@ -224,7 +224,7 @@ def _finish_service(
 ) -> None:
     """Wait until the backlog is consumed, and run the check."""
     if program.was_stopped:
-        tell(f"The time limit of {plan.limit_s:.0f} s has ended the program.")
+        tell(f"The time limit of {plan.limit_s:g} s has ended the program.")
     tell("The faults have ended; waiting until the backlog is consumed ...")
     try:
         if service.await_backlog(env["NAMESRV_ADDR"], watch, plan.limit_s) and program.check:
@@ -268,7 +268,7 @@ def _violations(plan: Plan, program: ProgramRecord, faults: "Future[None]") -> l
         return [f"the group: {e}"]
     if program.was_stopped and not (plan.check or any(w.has_failed for w in program.workers)):
         return [
-            f"the program did not end within {plan.limit_s:.0f} s; raise --time-limit, or give the"
+            f"the program did not end within {plan.limit_s:g} s; raise --time-limit, or give the"
             " verdict with --check"
         ]
     if program.own_exit_code in {0, INTERRUPTED}:

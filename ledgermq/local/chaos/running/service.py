@@ -90,7 +90,7 @@ class Service:
             return False
         self._record.violations += [
             f"the consumer group {group.name} still had a backlog of {many(group.left, 'message')}"
-            f" {limit_s:.0f} s after the faults; look at the workers' output, or raise --time-limit"
+            f" {limit_s:g} s after the faults; look at the workers' output, or raise --time-limit"
             for group in found.groups
             if group.left
         ]
@@ -107,6 +107,6 @@ class Service:
             self._record.violations.append(
                 f"the {command.name} ended with exit code {code}"
                 if code
-                else f"the {command.name} did not end within {limit_s:.0f} s; raise --time-limit"
+                else f"the {command.name} did not end within {limit_s:g} s; raise --time-limit"
             )
         return code == 0
