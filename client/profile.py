@@ -20,8 +20,6 @@ from ledgermq.base.net.tls import settings as tls_settings
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.yaml_file import parse_yaml
 
-from .errors import InvalidArgument
-
 PROFILE_VARIABLE: Final = "LEDGERMQ_PROFILE"
 NAME_SERVERS, ENDPOINTS = "namesrvAddr", "grpcEndpoints"
 ACCESS_KEY, SECRET_KEY = "accessKey", "secretKey"
@@ -110,28 +108,6 @@ def read_profile(path: Path) -> Profile:
     if (ACCESS_KEY in values) != (SECRET_KEY in values):
         raise CallerError(f"{path}: write both lines, accessKey: NAME and secretKey: SECRET")
     return Profile(path, values)
-
-
-def current_profile() -> Profile | None:
-    """Return the profile that $LEDGERMQ_PROFILE names, if it is set.
-
-    Raises:
-        InvalidArgument: the file cannot be used.
-    """
-    if not (named := os.environ.get(PROFILE_VARIABLE)):
-        return None
-    try:
-        return read_profile(Path(named).expanduser())
-    except (CallerError, RuntimeError) as e:
-        raise InvalidArgument(
-            str(e).rstrip("."), f"${PROFILE_VARIABLE} names this file; unset it to do without"
-        ) from e
-
-
-def profile_name_servers() -> str:
-    """Return the name servers of the current profile; "" without them."""
-    profile = current_profile()
-    return profile.name_servers if profile else ""
 
 
 @contextmanager

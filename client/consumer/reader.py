@@ -8,11 +8,11 @@ from ledgermq.base.override import override
 from ledgermq.client.arguments import Seconds, to_ms
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls
-from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.outgoing import check_topic
 from ledgermq.client.result import MessageQueue, check_queue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.nameservers import NameServer
+from ledgermq.client.sources import ProfilePath, Sources
 from ledgermq.client.subscription import SQL, TAG, Subscription
 from ledgermq.remoting.names import TOOLS_GROUP
 
@@ -125,7 +125,7 @@ class Reader(QueueReads):
                 print((await reader.read(queue, 0)).messages)
 
     Args:
-        nameserver, tls, access_key, secret_key: see `Producer`.
+        nameserver, profile, tls, access_key, secret_key: see `Producer`.
         timeout: seconds for the start; also the default for offset requests.
     """
 
@@ -133,13 +133,15 @@ class Reader(QueueReads):
         self,
         nameserver: NameServer = None,
         *,
+        profile: ProfilePath = None,
         tls: Tls = None,
         timeout: Seconds = DEFAULT_TIMEOUT_S,
         access_key: str | None = None,
         secret_key: str | None = None,
     ) -> None:
-        keys = keys_of(access_key, secret_key)
-        instance = Instance("Reader", nameserver, tls=tls, keys=keys)
+        sources = Sources(profile)
+        keys = sources.credentials(access_key, secret_key)
+        instance = Instance("Reader", nameserver, tls=tls, sources=sources, keys=keys)
         super().__init__(instance, QueueCalls(instance, TOOLS_GROUP), to_ms("timeout", timeout))
 
     async def start(self) -> Self:

@@ -21,7 +21,7 @@ from ledgermq.client.errors import (
     TopicNotFound,
     WrongType,
 )
-from ledgermq.client.profile import PROFILE_VARIABLE, profile_name_servers
+from ledgermq.client.sources import NAME_SERVERS_VARIABLE, Sources
 from ledgermq.remoting.bodies.lite import LEFT_NEXT_STEP, LEFT_WITH
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -33,7 +33,6 @@ from .no_group import why_no_leader
 
 log = get_logger(__name__)
 
-ENVIRONMENT_KEY = "NAMESRV_ADDR"
 # The addresses of the clusters that `ledgermq.testing` runs in this process.
 TEST_CLUSTERS: set[str] = set()
 # While a leader is missing every moment counts: the next server is asked after this silence.
@@ -91,7 +90,8 @@ class NameServers:
     Args:
         transport: sends the requests.
         configured: "host:port;…", a list of addresses, or the "http://…" URL of an endpoint that
-            returns such a text; None means $NAMESRV_ADDR, else the profile's, else localhost:9876.
+            returns such a text; None means those of `sources`, else localhost:9876.
+        sources: by default the variables, and the files that they name.
         fetch: returns the text at a URL within a timeout in seconds; runs in a thread.
     """
 
@@ -99,6 +99,7 @@ class NameServers:
         self,
         transport: Transport,
         configured: NameServer,
+        sources: Sources | None = None,
         *,
         fetch: Callable[[str, float], str] | None = None,
     ) -> None:
@@ -108,16 +109,14 @@ class NameServers:
         self.known: list[str] = []
         self._refresh_after_ms = 0
         self._outage = Outage(log, f"address server of {transport.name}")
-        self.follows_environment = configured is None
-        self._at_creation = os.environ.get(ENVIRONMENT_KEY)
+        sources = sources or Sources()
+        self.follows_environment = configured is None and not sources.is_given
+        self._at_creation = os.environ.get(NAME_SERVERS_VARIABLE)
         if configured is not None:
             self._use(_joined(configured), "nameserver=")
-        elif not self._at_creation and (of_profile := profile_name_servers()):
-            self._use(of_profile, f"namesrvAddr of ${PROFILE_VARIABLE}")
         else:
-            unset = f"the default: neither nameserver= nor ${ENVIRONMENT_KEY} is set"
-            self._use(DEFAULT_ADDRESS, unset)
-            self.read_environment()
+            named = sources.name_servers()
+            self._use(named.text or DEFAULT_ADDRESS, named.place)
         self._silent_until_ms: dict[str, int] = {}
         self._relays: set[str] = set()
         # A random first server spreads the clients over the name servers.
@@ -139,7 +138,7 @@ class NameServers:
         """
         if not self.follows_environment:
             return
-        text, current = self._at_creation, os.environ.get(ENVIRONMENT_KEY)
+        text, current = self._at_creation, os.environ.get(NAME_SERVERS_VARIABLE)
         if not text or (current in TEST_CLUSTERS and text not in TEST_CLUSTERS):
             text = current
         elif current and current != text:
@@ -148,11 +147,11 @@ class NameServers:
                 " nameserver=",
                 self._transport.name,
                 without_password(text),
-                ENVIRONMENT_KEY,
+                NAME_SERVERS_VARIABLE,
                 without_password(current),
             )
         if text:
-            self._use(text, f"${ENVIRONMENT_KEY}")
+            self._use(text, f"${NAME_SERVERS_VARIABLE}")
 
     @property
     def text(self) -> str:

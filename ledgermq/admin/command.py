@@ -22,9 +22,9 @@ from ledgermq.base.net.addresses import (
 )
 from ledgermq.client.admin.session import DEFAULT_TIMEOUT_MS, Session
 from ledgermq.client.arguments import DEFAULT_ADDRESS, name_servers
-from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import AdminError, ClientError
-from ledgermq.client.profile import PROFILE_VARIABLE, profile_name_servers
+from ledgermq.client.profile import PROFILE_VARIABLE
+from ledgermq.client.sources import Sources
 from ledgermq.process.event_loop import PlainLoop
 from ledgermq.process.printable import printable
 
@@ -87,7 +87,7 @@ class CommonOptions:
 
     def session(self, timeout_ms: int = DEFAULT_TIMEOUT_MS) -> Session:
         """Return a session with the given name servers."""
-        return Session(self.name_servers, timeout_ms, keys_of(None, None))
+        return Session(self.name_servers, timeout_ms, Sources().credentials())
 
     def progress(self, *lines: str) -> None:
         """Print lines, unless stdout is for JSON."""
@@ -172,12 +172,10 @@ def _shared_options(*, modifies: bool, asks: bool) -> Iterator[Callable[[Any], A
         "-n",
         "--namesrvAddr",
         "namesrv_addr",
-        envvar="NAMESRV_ADDR",
         default="",
-        show_envvar=True,
         metavar="HOST:PORT",
         help="Name servers, joined by ';', or the http:// URL of an address server."
-        f" Default: those of ${PROFILE_VARIABLE}, else {DEFAULT_ADDRESS}.",
+        f" Default: $NAMESRV_ADDR, else those of ${PROFILE_VARIABLE}, else {DEFAULT_ADDRESS}.",
     )
     yield JSON_OPTION
     if asks:
@@ -220,15 +218,15 @@ def _filled(question: str, options: dict[str, Any]) -> str:
 
 
 def find_name_servers(text: str) -> list[str]:
-    """Return the name servers in -n or the profile, or those of an address server.
+    """Return the name servers in -n, else those of the `Sources`, or those of an address server.
 
-    -n, JAVA_OPT or the profile may name that server.
+    Each of them may name that server. One that JAVA_OPT names takes precedence over the profile.
     """
-    source = "-n or NAMESRV_ADDR"
-    if not text and ADDRESS_SERVER_DOMAIN not in os.environ:
-        text, source = profile_name_servers(), f"namesrvAddr of ${PROFILE_VARIABLE}"
-    if not text.startswith(URL_SCHEMES) and (text or ADDRESS_SERVER_DOMAIN not in os.environ):
-        return name_servers(text or DEFAULT_ADDRESS, source)
+    place, has_domain = "-n or NAMESRV_ADDR", ADDRESS_SERVER_DOMAIN in os.environ
+    if not text:
+        text, place, _ = (Sources.without_profile() if has_domain else Sources()).name_servers()
+    if not text.startswith(URL_SCHEMES) and (text or not has_domain):
+        return name_servers(text or DEFAULT_ADDRESS, place)
     from ledgermq.base.net.address_server import fetch  # noqa: PLC0415 (slow, rarely needed)
 
     try:

@@ -1,6 +1,5 @@
 """Reads the cluster and the transport options from a Kombu connection."""
 
-import os
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -10,8 +9,7 @@ from kombu.utils.url import parse_url
 
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.errors import InvalidArgument
-from ledgermq.client.profile import profile_name_servers
-from ledgermq.client.routing.nameservers import ENVIRONMENT_KEY
+from ledgermq.client.sources import Sources
 
 SCHEMES: Final = ("ledgermq", "ledgermqs")
 DEFAULT_PORT: Final = 9876
@@ -163,8 +161,8 @@ def _name_servers(connection: Any) -> set[str]:
     found = {(connection.hostname, connection.port)}
     found |= {(parts["hostname"], parts["port"]) for parts in _urls(connection)}
     is_unnamed = found <= {(None, None), (None, DEFAULT_PORT)}
-    if is_unnamed and (named := os.environ.get(ENVIRONMENT_KEY) or profile_name_servers()):
-        return set(name_servers(named, f"${ENVIRONMENT_KEY} or the profile"))
+    if is_unnamed and (named := Sources().name_servers()).text:
+        return set(name_servers(named.text, named.place))
     return {f"{host or 'localhost'}:{port or DEFAULT_PORT}" for host, port in found}
 
 

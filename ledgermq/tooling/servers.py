@@ -10,6 +10,7 @@ from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import encryption
+from ledgermq.client.sources import Sources
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials
 from ledgermq.remoting.bodies.route import ClusterInfo, KVTable
@@ -38,7 +39,7 @@ class Server:
         self._address = address
         try:
             self._keys = keys or find_credentials()
-            self._tls = tls or encryption(None, uses_profile=False)
+            self._tls = tls or encryption(None, Sources.without_profile())
         except LedgerMQError as e:
             raise CommandError(str(e)) from e
         self._socket: socket.socket | None = None

@@ -9,14 +9,15 @@ import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+import ledgermq
 from ledgermq import sync, testing
-from ledgermq.client.profile import Profile
+from ledgermq.client.profile import Profile, read_profile
 from ledgermq.local import Cluster, on_free_ports
 from tests.support import wait_until
 from tests.support.certificates import Authority
@@ -94,6 +95,42 @@ def signal_leader(cluster: Cluster, name: str) -> str:
 def leftovers() -> list[str]:
     with sync.Admin() as admin:
         return [name for name in (*admin.topics(), *admin.groups()) if "ledgermq-" in name]
+
+
+async def test_one_program_uses_two_clusters_with_different_users(profile, tmp_path, monkeypatch):
+    """The variables name the first cluster; the second one has another user, and no TLS."""
+    keys = {"accessKey": "other", "secretKey": "another-secret"}
+    users = "\n".join(f"{key}={value}" for key, value in USER_KEYS.items())
+    users = users.replace(ROOT.secret_key, keys["secretKey"])
+    users = users.replace(f'"{ROOT.access_key}"', f'"{keys["accessKey"]}"')
+    settings = on_free_ports(tmp_path / "second", "single", users)
+    Profile(second := tmp_path / "b.profile", {"namesrvAddr": settings.name_server} | keys).write()
+    with ExitStack() as stack:
+        with monkeypatch.context() as patch:
+            patch.setenv("LEDGERMQ_KEY_FILE", str(second))
+            stack.enter_context(Cluster(settings))
+        monkeypatch.setenv("NAMESRV_ADDR", read_profile(profile).name_servers)
+        monkeypatch.setenv("LEDGERMQ_KEY_FILE", str(profile))
+        for path in (profile, second):
+            with sync.Admin(profile=path) as admin:
+                admin.create_topic("Bridge", queues=1)
+        with sync.Producer("shop") as producer:
+            producer.send("Bridge", "order 1")
+        async with (
+            ledgermq.SimpleConsumer("bridge", "Bridge", profile=profile) as source,
+            ledgermq.Producer("bridge", profile=second) as target,
+        ):
+            [message] = await source.receive(timeout=30)
+            await target.send("Bridge", message.body + b" copied")
+        with sync.Reader(profile=second) as reader:
+            [queue] = reader.queues("Bridge")
+            assert [m.body for m in reader.read(queue, 0).messages] == [b"order 1 copied"]
+        stranger = {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}
+        with (
+            pytest.raises(ledgermq.LedgerMQError, match=ROOT.access_key),
+            sync.Producer("shop", profile=second, **stranger) as producer,
+        ):
+            producer.send("Bridge", "refused")
 
 
 def test_a_hand_over_passes_and_leaves_nothing():

@@ -18,7 +18,7 @@ from ledgermq.client.admin.brokers import RUNTIME_INFO_TIMEOUT_MS, runtime_infos
 from ledgermq.client.admin.name_servers import cluster_infos
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.sources import Sources
 
 # A healthy follower under load gets the entries within this time.
 _CATCH_UP_MS: Final = 5000
@@ -39,7 +39,10 @@ async def committed_elsewhere(
     keys = access.own_keys or access.rules.any_account or config.init_authentication_user
     tls = client_tls(config.tls) or False
     session = Session(
-        await _name_servers(config), RUNTIME_INFO_TIMEOUT_MS, keys or keys_of(None, None), tls=tls
+        await _name_servers(config),
+        RUNTIME_INFO_TIMEOUT_MS,
+        keys or Sources().credentials(),
+        tls=tls,
     )
     async with session:
         own, listed = await asyncio.gather(_own_status(session, config), _listed(session, config))

@@ -12,10 +12,11 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.base.net.addresses import join_address, split_address
 from ledgermq.client import profile
-from ledgermq.client.connection.encryption import encryption, tls_settings_in_use
+from ledgermq.client.connection.encryption import encryption
 from ledgermq.client.errors import AdminError
 from ledgermq.client.outgoing import check_group, check_topic
 from ledgermq.client.profile import Profile
+from ledgermq.client.sources import Sources
 from ledgermq.remoting.acl.rules import Rule
 
 # It is also the name of a file, and gRPC clients cannot sign with some other characters.
@@ -76,7 +77,7 @@ async def create_profile(
                 check(each.removesuffix("*"))
     rules = [Rule(f"Topic:{topic}", _TOPIC_ACTIONS) for topic in topics]
     rules += [Rule(f"Group:{group}", _GROUP_ACTIONS) for group in groups]
-    own = profile.current_profile()
+    own = Sources().profile()
     path = (path or (own.path.parent if own else Path()) / f"{name}.profile").absolute()
     async with common.admin() as admin:
         users = await admin.users(cluster=cluster)
@@ -120,7 +121,7 @@ def _written(path: Path, name: str, common: CommonOptions, own: Profile | None) 
         values[profile.ENDPOINTS] = own.values[profile.ENDPOINTS]
     values |= {profile.ACCESS_KEY: name, profile.SECRET_KEY: profile.new_password()}
     if encryption(None):
-        tls = tls_settings_in_use()
+        tls = Sources().tls()
         values["tls.enable"] = "true"
         if authorities := tls.path(_CA) or tls.path("tls.server.trustCertPath"):
             values[_CA] = str(authorities.absolute())

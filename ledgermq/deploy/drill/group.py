@@ -11,7 +11,7 @@ from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.client.admin.brokers import runtime_infos, transfer_leadership
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.sources import Sources
 from ledgermq.process.printable import printable
 from ledgermq.remoting.bodies.route import NO_VOTE
 from ledgermq.remoting.codes import ResponseCode
@@ -58,7 +58,7 @@ class BrokerGroup:
 
     def __init__(self, name_servers: list[str], name: str) -> None:
         self.name, self.cluster = name, ""
-        self._session = Session(name_servers, keys=keys_of(None, None))
+        self._session = Session(name_servers, keys=Sources().credentials())
         self._runner = asyncio.Runner()
         # A name server that shares the leader's fault may forget the other members.
         self._first_addresses: list[str] = []

@@ -9,8 +9,8 @@ import click
 from ledgermq.base.net.addresses import split_address, without_brackets
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.tls.settings import FILE_VARIABLE
-from ledgermq.client.profile import PROFILE_VARIABLE, profile_ignored, profile_name_servers
-from ledgermq.client.routing.nameservers import ENVIRONMENT_KEY
+from ledgermq.client.profile import PROFILE_VARIABLE, profile_ignored
+from ledgermq.client.sources import Sources
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.settings import LOCAL_HOST, Settings, from_environment
 from ledgermq.local.cluster.typed import next_command
@@ -68,10 +68,8 @@ def chosen_name_servers(given: str | None) -> tuple[str, Settings]:
     cluster, the clients get its TLS file; with "" they also ignore the profile.
     """
     settings = wanted_settings().stored()
-    addresses = given or os.environ.get(ENVIRONMENT_KEY, "")
-    if not addresses and (of_profile := profile_name_servers()):
-        return of_profile, settings
-    if addresses and not is_name_server_of(settings, addresses):
+    addresses, _, is_of_profile = (given, "-n", False) if given else Sources().name_servers()
+    if is_of_profile or (addresses and not is_name_server_of(settings, addresses)):
         return addresses, settings
     if not addresses:
         click.get_current_context().with_resource(profile_ignored())

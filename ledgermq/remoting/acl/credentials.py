@@ -124,6 +124,7 @@ def find_credentials(
     access_key: str | None = None,
     secret_key: str | None = None,
     of_profile: Callable[[], Credentials | None] = lambda: None,
+    env: Mapping[str, str] = os.environ,
 ) -> Credentials | None:
     """Return the keys to sign with: those given, else of the environment, else of a file.
 
@@ -133,7 +134,6 @@ def find_credentials(
     Raises:
         CallerError: one of the two keys is missing, or the file cannot be read.
     """
-    env = os.environ
     for access, secret, source in (
         (access_key, secret_key, "access_key= and secret_key="),
         (env.get(ACCESS_KEY_VARIABLE), env.get(SECRET_KEY_VARIABLE), f"${ACCESS_KEY_VARIABLE} and"

@@ -5,14 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Producer
+import ledgermq
+from ledgermq import Producer, sync
 from ledgermq.admin.command import find_name_servers
 from ledgermq.base.config.properties import parse
 from ledgermq.base.net.tls import settings as tls_settings
-from ledgermq.client.connection.encryption import encryption, tls_settings_in_use
-from ledgermq.client.connection.signing import keys_of
-from ledgermq.client.errors import InvalidArgument
+from ledgermq.client.connection.encryption import encryption
+from ledgermq.client.errors import InvalidArgument, WrongType
 from ledgermq.client.profile import PROFILE_VARIABLE, Profile, profile_ignored, read_profile
+from ledgermq.client.sources import Sources
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials, read_keys
 from ledgermq.tooling.servers import Server
 from tests.support.certificates import Authority
@@ -42,7 +43,7 @@ def settings_of(producer: Producer) -> tuple[str, Credentials | None, bool]:
 
 def test_a_client_and_mqadmin_take_all_from_it(path: Path) -> None:
     assert settings_of(Producer("shop")) == ("a:9876;b:9876", Credentials("shop", "0123"), True)
-    assert tls_settings_in_use().path(CA) == path.with_name("ca.pem")
+    assert Sources().tls().path(CA) == path.with_name("ca.pem")
     assert find_name_servers("") == ["a:9876", "b:9876"]
 
 
@@ -68,9 +69,62 @@ def test_it_wins_over_the_default_files(path: Path, monkeypatch: pytest.MonkeyPa
     (path.parent / "conf").mkdir()
     (path.parent / "conf/tools.yml").write_text("accessKey: me\nsecretKey: mine\n")
     monkeypatch.setenv("ROCKETMQ_HOME", str(path.parent))
-    assert keys_of(None, None) == Credentials("shop", "0123")
+    assert Sources().credentials() == Credentials("shop", "0123")
     path.write_text("namesrvAddr: a:1\n")
-    assert keys_of(None, None) == Credentials("me", "mine")
+    assert Sources().credentials() == Credentials("me", "mine")
+
+
+@pytest.mark.parametrize("module", [ledgermq, sync])
+@pytest.mark.parametrize(
+    ("kind", "arguments", "options"),
+    [
+        ("Admin", (), {}),
+        ("Reader", (), {}),
+        ("Producer", ("g",), {}),
+        ("TransactionProducer", ("g",), {"check": bool}),
+        ("Consumer", ("g", "T"), {}),
+        ("PullConsumer", ("g", "T"), {}),
+        ("SimpleConsumer", ("g", "T"), {}),
+    ],
+)
+def test_the_argument_of_each_client_beats_all_variables(
+    path: Path, monkeypatch: pytest.MonkeyPatch, module, kind: str, arguments, options
+) -> None:
+    for name in (PROFILE_VARIABLE, "LEDGERMQ_KEY_FILE", "LEDGERMQ_TLS_FILE", "tls.config.file"):
+        monkeypatch.setenv(name, str(path.with_name("missing")))
+    monkeypatch.setenv("NAMESRV_ADDR", "c:1")
+    monkeypatch.setenv("LEDGERMQ_ACCESS_KEY", "me")
+    monkeypatch.setenv("tls.enable", "false")
+    client = getattr(module, kind)(*arguments, profile=path, **options)
+    client = getattr(client, "_client", client)
+    if kind == "Admin":
+        servers, keys = client._name_servers, client._keys
+        tls = encryption(None, client._sources)
+    else:
+        instance = client._member.instance if hasattr(client, "_member") else client._instance
+        servers, keys, tls = instance.name_servers, instance.transport.keys, instance.transport.tls
+    servers.read_environment()
+    assert (servers.text, keys, bool(tls)) == ("a:9876;b:9876", Credentials("shop", "0123"), True)
+
+
+def test_only_arguments_complete_a_given_profile(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("NAMESRV_ADDR", "c:1")
+    (empty := path.with_name("empty")).write_text("grpcEndpoints: d:2\n")
+    assert settings_of(Producer("shop", "d:1", profile=str(empty))) == ("d:1", None, False)
+    with pytest.raises(InvalidArgument, match=r"empty has no namesrvAddr.*nameserver="):
+        Producer("shop", profile=empty)
+    producer = Producer("shop", "d:1", profile=path, access_key="me", secret_key="x", tls=False)
+    assert settings_of(producer) == ("d:1", Credentials("me", "x"), False)
+
+
+def test_an_unusable_argument_is_named(tmp_path: Path) -> None:
+    for wrong in (tmp_path / "missing", tmp_path, "", "a\0"):
+        with pytest.raises(InvalidArgument, match="profile= names this file"):
+            Producer("shop", profile=wrong)
+    with pytest.raises(WrongType, match="profile of type dict"):
+        Producer("shop", profile={})
 
 
 def test_servers_and_local_clusters_ignore_it(path: Path) -> None:
@@ -84,7 +138,7 @@ def test_it_returns_when_the_last_block_that_ignores_it_ends(path: Path) -> None
     first.__enter__()
     second.__enter__()
     first.__exit__(None, None, None)
-    assert keys_of(None, None) is None
+    assert Sources().credentials() is None
     second.__exit__(None, None, None)
     assert os.environ[PROFILE_VARIABLE] == str(path)
 
