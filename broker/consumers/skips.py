@@ -157,9 +157,9 @@ class SkipReports:
         """Record a skipped message by its store time, here or at the leader."""
         self._add(group, topic, stored_ms, 0 if unwanted_by is None else self._hash(unwanted_by))
 
-    def reported(self, group: str, topic: str, row: int, value: int) -> None:
+    def reported(self, group: str, topic: str, value: int) -> None:
         """Record the report of a follower."""
-        self._add(group, topic, *(divmod(value, HASHES) if row == SKIP_REPORT_ID else (value, 0)))
+        self._add(group, topic, *divmod(value, HASHES))
 
     def _add(self, group: str, topic: str, stored_ms: int, unwanted_by: int) -> None:
         if topic not in self._engine.metadata.topics:

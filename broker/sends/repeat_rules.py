@@ -13,7 +13,7 @@ from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.forwarding import REPEAT_FIELD
 from ledgermq.remoting.headers.send import SendMessageRequest
-from ledgermq.remoting.message.properties import GRPC_SENDER, PropertyName, decode_properties
+from ledgermq.remoting.message.properties import PropertyName, decode_properties
 from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.names import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 
@@ -50,17 +50,9 @@ def evidence_of(
         is_recent: a recent send had the same unique key.
     """
     is_forwarded_again = (command.field(REPEAT_FIELD) or "").startswith("1")
-    if relay_key(command) or (header.once and not _lacks_grpc_sender(header)):
+    if relay_key(command) or header.once:
         return Evidence.OWN_KEY if is_recent or header.again or is_forwarded_again else None
     return Evidence.SAME_REQUEST if is_forwarded_again else None
-
-
-def _lacks_grpc_sender(header: SendMessageRequest) -> bool:
-    """Whether mqproxy 0.5.0 sends this; it declares `once` for ids that several clients share."""
-    if header.producer_group != header.topic:
-        return False
-    names = decode_properties(header.properties or "")
-    return _GRPC_BORN_TIME in names and GRPC_SENDER not in names
 
 
 def topics_to_search(message: OutgoingRecord) -> list[str]:

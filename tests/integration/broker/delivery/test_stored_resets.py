@@ -88,15 +88,6 @@ async def test_each_member_that_broadcasts_is_moved_once(three):
 
 
 @pytest.mark.thorough
-async def test_a_reset_ends_if_an_older_leader_has_stored_another_offset(three):
-    leader = await three.brokers.leader()
-    await join(three.brokers.client, leader)
-    await three.admin.reset("G", "T", "earliest")
-    await leader.node.put_offsets({QUEUE: 1})  # as 0.8.0 does, which knows no such rows
-    assert await moved_to(three.brokers.client, await fail_over(three.brokers), 2) is None
-
-
-@pytest.mark.thorough
 async def test_a_reset_for_unknown_members_survives_a_failover(three):
     await three.admin.create_group("G")
     await three.admin.reset("G", "T", "earliest")
