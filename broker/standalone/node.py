@@ -379,7 +379,6 @@ class StandaloneNode(BrokerNode):
         self._offsets.flush()
         await self.settle()
         await self._save_tables()
-        await self._try(self._tables.outdate_offsets)
 
     async def settle(self) -> None:
         """Wait for the running deletions and saves."""

@@ -16,7 +16,7 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import shortened
 from ledgermq.broker.state import config_json
 from ledgermq.broker.state.config_json import BrokenJsonError, broken_row
-from ledgermq.broker.state.hidden_rows import LOCKS_TERM, PRIVATE, SHOWN
+from ledgermq.broker.state.hidden_rows import PRIVATE, SHOWN
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.offset_keys import FlatOffsets, flat, nested, to_table
 from ledgermq.broker.state.parts.base import Offsets
@@ -304,15 +304,6 @@ class Tables:
         # Without those of topics that were deleted meanwhile.
         known = {key: offset for key, offset in offsets.items() if key[1] in m.topics}
         await self._new_offsets.add(m.version_of(m.offset_version), nested(known))
-
-    async def outdate_offsets(self) -> None:
-        """Make the next program save even unchanged offsets; an older one then drops the locks."""
-        m = self._metadata
-        if m.offset(*LOCKS_TERM) is not None:
-            if not self._files.offsets.size:  # the journal counts only with a file of this run
-                self._files.offsets.saved = None
-                await self.save_offsets()
-            await self._new_offsets.add(m.version_of(m.offset_version + 1), {})
 
     async def note_deleted(self, name: str, pos: int) -> None:
         """Save that records of the topic before `pos` belong to a deleted one.

@@ -99,16 +99,6 @@ async def test_locks_from_before_a_leader_that_stores_none_do_not_count(rig, mon
     assert await rig.lock("b", 0) == [0]
 
 
-@pytest.mark.parametrize("rig", [StandaloneBroker], indirect=True)
-async def test_an_idle_master_that_stores_none_drops_the_locks(rig, monkeypatch):
-    await rig.restart(kill=True)
-    with monkeypatch.context() as patch:
-        patch.setattr("ledgermq.broker.standalone.tables.PRIVATE", range(0))
-        await rig.restart()
-    await rig.restart()
-    assert await rig.lock("b", 0) == [0]
-
-
 async def test_a_full_disk_grants_from_memory(rig, monkeypatch):
     if rig.is_master:
         rig.servers.disk.fail("pwrite", errno.ENOSPC, path="consumerOffset")
