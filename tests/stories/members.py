@@ -96,7 +96,7 @@ class Member:
         step, consumer = self._step, self.consumer
         if step.kind in WITH_HANDLER:
             handler: Any = self._handle_blocking if step.threads else self._handle
-            if step.batch and self._model.has(ledgermq, "BatchHandler"):
+            if step.batch:
                 handler = ledgermq.BatchHandler(handler, max_size=step.batch, max_wait=0.1)
             await self.call("run", handler)
         elif step.kind == "loop":
@@ -157,7 +157,7 @@ class Member:
     def _error(self, bodies: list[str]) -> Exception | None:
         model = self._model
         fates = {model.fates.get(body) for body in bodies}
-        if model.outage == "Pause" and model.has(ledgermq, "Pause"):
+        if model.outage == "Pause":
             return ledgermq.Pause(1)
         if (model.outage or "down" in fates) and not self._group.strict:
             return ConnectionRefusedError()

@@ -147,12 +147,6 @@ class Model:
         self.fates: dict[str, str] = {}
         self.outage = ""
         self.removed: set[str] = set()
-        self.lacks_a_call = False
-
-    def has(self, owner: object, name: str) -> bool:
-        """Whether this release has a name; if not, the story is not compared with another one."""
-        self.lacks_a_call |= not hasattr(owner, name)
-        return hasattr(owner, name)
 
     def took(self, *verbs: str, **options: object) -> list[Step]:
         steps = (step for step in self.story.steps if step.verb in verbs)

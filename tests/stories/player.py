@@ -71,7 +71,7 @@ class Player:
                 await self._take(Step("join", f"last-{name}", group=name, kind=kind))
         await self._begin(Step("verdict"), self._judge.judge())
         await self._begin(Step("doctor"), self._judge.ask_doctor())
-        finish(**{} if self._model.lacks_a_call else self._judge.measurements)
+        finish(**self._judge.measurements)
 
     async def _take(self, step: Step) -> bool:
         before = self._story.members.copy()
@@ -277,7 +277,7 @@ class Player:
         self._repair("bad")
         name, progress = own(step.name), self._model.progress[step.name]
         progress.left_over += self._judge.old_letters[step.name]
-        if step.via == "each" or not self._model.has(Admin, "replay_dead_letters"):
+        if step.via == "each":
             await self._admin.redeliver(await self._admin.dead_letters(name, max=1000))
         elif step.via == "mqadmin":
             await mqadmin("replayDeadLetters", "-g", name)

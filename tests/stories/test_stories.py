@@ -31,6 +31,7 @@ join m group=g kind=SimpleConsumer process=True
 send T keyed=True
 send T tag=b
 """
+WORKERS_LAG = Intended(r"result of line \d+, lag", "call work", "A worker has less lag")
 
 
 def test_seeds_give_correct_and_varied_stories() -> None:
@@ -170,9 +171,16 @@ def test_only_differences_beyond_the_tolerances_count_unless_they_are_intended()
     assert not differences(parse(f"{STORY}outage error"), old | {"delay": 30}, old, outages)
 
 
-def test_a_difference_is_intended_only_in_the_release_that_announces_it() -> None:
-    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    assert intended_since("", changelog) == [*INTENDED]
+def test_the_changelog_announces_each_intended_difference() -> None:
+    assert intended_since("", (ROOT / "CHANGELOG.md").read_text("utf-8")) == [*INTENDED]
+
+
+def test_a_difference_is_intended_only_in_the_release_that_announces_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("tests.stories.comparison.INTENDED", [WORKERS_LAG])
+    changelog = "A worker has\n  less lag."
+    assert intended_since("", changelog) == [WORKERS_LAG]
     assert intended_since(changelog, changelog) == intended_since("", "") == []
 
 
@@ -180,7 +188,7 @@ def test_a_difference_is_intended_only_in_the_release_that_announces_it() -> Non
 def test_an_intended_difference_covers_only_later_progress(calls: str, counts: bool) -> None:
     steps = parse("start single" + "".join(f'\ncall {c} {{"group": "g1"}}' for c in calls.split()))
     names = (f"result of line {rest}" for rest in ("3, lag", "3, stored", "1, lag"))
-    found = (differences(steps, {name: "1"}, {name: "0"}, INTENDED) for name in names)
+    found = (differences(steps, {name: "1"}, {name: "0"}, [WORKERS_LAG]) for name in names)
     assert [*map(bool, found)] == [counts, True, True]
 
 
@@ -206,7 +214,7 @@ def test_a_script_differs_by_its_times_and_its_results() -> None:
 def test_only_an_intended_result_hides_the_next_ones(third: str, lines: list[int]) -> None:
     steps = parse('start single\ncall work {"group": "g1"}')
     names = [f"result of line {n}, {third if n == 3 else 'stored'}" for n in range(2, 9)]
-    found = differences(steps, dict.fromkeys(names, "1"), dict.fromkeys(names, "0"), INTENDED)
+    found = differences(steps, dict.fromkeys(names, "1"), dict.fromkeys(names, "0"), [WORKERS_LAG])
     assert [one.line for one in found] == lines
 
 

@@ -2,5 +2,5 @@
 
 They need no model, so they can draw any argument. In return, each result must be reproducible:
 sends choose their queues, consumers take all that they can get, and handlers fail by the number of
-a message. Where the last release lacks a call, a script does what a program did without it.
+a message.
 """

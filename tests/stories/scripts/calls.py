@@ -34,7 +34,6 @@ class Script:
         self._admin, self._out = admin, Transcript(measurements)
         self._workers: dict[str, Worker | OtherWorker] = {}
         self._groups: set[str] = set()
-        self._replayed: set[str] = set()
         # Until the call `arrive`: when the delays across the fault end.
         self._due_s = 0.0
         self._undecided: list[asyncio.Task[None]] = []
@@ -319,13 +318,10 @@ class Script:
 
     async def redeliver(self, group: str, replays: bool) -> None:
         found = await self.letters(group)
-        if replays and hasattr(Admin, "replay_dead_letters"):
-            self._out.add("count", await self._admin.replay_dead_letters(own(group)))
-            return
         if replays:
-            found = [one for one in found if one.message.offset_msg_id not in self._replayed]
-            self._replayed |= {one.message.offset_msg_id for one in found}
-        self._out.add("count", len(await self._admin.redeliver(found)))
+            self._out.add("count", await self._admin.replay_dead_letters(own(group)))
+        else:
+            self._out.add("count", len(await self._admin.redeliver(found)))
 
     async def skip(self, group: str, via: str) -> None:
         """Skip a stuck key; the same call must then skip nothing more."""

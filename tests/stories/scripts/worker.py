@@ -175,8 +175,8 @@ class Worker(ledgermq.Hooks):
         backoff_s = self._options.get("retry_delay", 1) * 2 ** bad[0].reconsume_times
         timeout_s = self._options["handler_timeout"] if self.trouble == "timeout hang" else 0
         self._stay_busy(backoff_s + timeout_s)
-        is_recent, named = hasattr(ledgermq, "Pause"), dict[str, Any]()
-        if self.trouble.startswith("named") and is_recent:
+        named = dict[str, Any]()
+        if self.trouble.startswith("named"):
             named, lanes = {"messages": bad}, set[str]()
             for message in messages:  # the later messages of a named one's key come again
                 lane = lane_of(message, self._options, self.out)
@@ -192,7 +192,7 @@ class Worker(ledgermq.Hooks):
             case "slow":  # it outlasts its lease
                 self._stay_busy(seconds := self._options.get("lease", 0) + _DELAY_S)
                 await asyncio.sleep(seconds)
-            case "pause" if is_recent and not self._has_paused:
+            case "pause" if not self._has_paused:
                 self._has_paused = True
                 self._stay_busy(_DELAY_S)
                 return ledgermq.Pause(_DELAY_S)
