@@ -8,8 +8,6 @@ bin=$(dirname "$(readlink -f -- "$0")")/bin
 # The environment of the last start, until the next stop. The folder is that of default_folder in
 # ledgermq/local/cluster/settings.py.
 folder=~/rmqstore
-# shellcheck disable=SC3067  # dash, ash, bash and ksh have -O
-if [ -O /tmp/rmqstore ] && [ -O /tmp/rmqstore/run ]; then folder=/tmp/rmqstore; fi
 run=${STORE_ROOT:-$folder}/run last_venv=${STORE_ROOT:-$folder}/run/venv
 if [ -n "$(find "$run" "$run/." -prune ! -user 0 ! -user "$(id -u)" 2>/dev/null)" ]; then
     echo "$run belongs to another user, whose programs this command would run." >&2

@@ -369,9 +369,7 @@ def _check_other_stores(
 def _check_former_store(config: BrokerConfig, place: Place, found: Findings) -> None:
     """A node of a shipped file must not start empty while its store is at the former place."""
     root, home = config.store_path_root_dir, store_folders.home_folder()
-    # A local cluster writes its files there, and it has chosen between the two folders itself.
-    is_local = config.file is not None and config.file.parent == home / "conf"
-    if not config.in_group or root.parent != home or is_local or has_store(config):
+    if not config.in_group or root.parent != home or has_store(config):
         return
     if store_folders.has_own(f"{root.name}/{config.dledger_dir.name}/identity.json"):
         former, target = store_folders.FORMER_FOLDER / root.name, shlex.quote(str(home))

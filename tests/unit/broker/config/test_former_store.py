@@ -35,10 +35,15 @@ def test_the_node_starts_after_the_command_in_its_error() -> None:
     assert not problems(SHIPPED / "broker-n0.conf")
 
 
-def test_other_nodes_users_and_local_clusters_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert not problems(SHIPPED / "broker-n1.conf")
+def test_a_node_of_a_local_cluster_does_not_start_empty_either() -> None:
     (written := Path.home() / "rmqstore/conf/n0.conf").parent.mkdir(parents=True)
     written.write_text((SHIPPED / "broker-n0.conf").read_text())
-    assert not problems(written)
-    monkeypatch.setattr(os, "geteuid", lambda: written.stat().st_uid + 1)
+    [problem] = problems(written)
+    assert "has no store, but this node has one in" in problem
+
+
+def test_other_nodes_and_users_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert not problems(SHIPPED / "broker-n1.conf")
+    other_user = os.geteuid() + 1
+    monkeypatch.setattr(os, "geteuid", lambda: other_user)
     assert not problems(SHIPPED / "broker-n0.conf")
