@@ -23,7 +23,7 @@ from .parts.groups import OffsetsPut
 _OFFSET_BYTES = 32
 # The periodic write takes so many groups, and the next ones when these are applied.
 _GROUPS_AT_ONCE = 64
-# The interval on a disk whose last room is needed for its recovery.
+# Seconds between offset writes while the disk is nearly full: retention needs the remaining space.
 SPARING_S = 10.0
 
 # Group, topic, queue id and offset.

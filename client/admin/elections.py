@@ -82,7 +82,10 @@ class Elections:
         return found[::-1]
 
     def _knows_end(self, term: int) -> bool:
-        """Whether the witnesses are enough; fewer may all have been paused before the end."""
+        """Return whether the term's leader or a majority of the nodes has reported the term.
+
+        A minority may have been paused before the term ended, and would report too early an end.
+        """
         witnesses = self._witnesses[term]
         return self._leaders[term] in witnesses or len(witnesses) >= self._majority
 

@@ -185,7 +185,7 @@ def of_subscription(command: RemotingCommand) -> Iterable[Need]:
 
 
 def of_group(command: RemotingCommand) -> Iterable[Need]:
-    """Create on the consumer group; Sub does too for a worker that prepares its new group."""
+    """Require Create on the consumer group. Sub suffices to set up a worker's unused group."""
     perm = Perm.CREATE | Perm.SUB if PutGroupRequest.of(command).lmq_if_unused else Perm.CREATE
     yield Need.group(SubscriptionGroupConfig.decode(command.body).group_name, perm)
 
