@@ -41,7 +41,7 @@ class SecurityKeys(UserKeys):
     peer_auth_mode: str = key(
         "peerAuthMode", v.choice("permissive", "enforcing"), "enforcing",
         "enforcing: nodes without the secret or certificate are rejected. permissive: they are"
-        " logged, as for Java's slaves, a rollback, or a group that gets a file node by node",
+        " logged, as for Java's slaves, or a group that gets a file node by node",
         ours=True,
     )  # fmt: skip
     proxy_protocol_trusted_addresses: str = key(

@@ -190,7 +190,7 @@ peerAuth:
   # Secret with the key peer.secret: at least 32 characters that the nodes of a group must know.
   # With accounts it is optional, because the nodes derive a secret from serverPassword.
   secretName: ""
-  # enforcing, or permissive: the first step in a running cluster, and before a rollback to 0.8.0.
+  # enforcing, or permissive: the first step in a running cluster.
   mode: enforcing
 
 metrics:
