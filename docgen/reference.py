@@ -17,6 +17,8 @@ from . import commands, keys, limits, metrics
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent
 _CHART = ROOT / "deploy" / "helm" / "ledgermq" / "Chart.yaml"
+# The header of a Markdown table, if no row follows it.
+_EMPTY_TABLE = re.compile(r"(?m)^(\|.*)\n\|[-:| ]+$(?!\n\|)")
 
 
 def variables() -> dict[str, dict[str, dict[str, str]]]:
@@ -32,6 +34,16 @@ def _summaries(module: ModuleType = ledgermq, *, errors: bool) -> dict[str, str]
         for name, cls in classes.items()
         if issubclass(cls, LedgerMQError) == errors
     }
+
+
+def check_tables(name: str, page: str) -> None:
+    """Raise ValueError if a table of a generated page has no rows."""
+    if empty := _EMPTY_TABLE.search(page):
+        line = page.count("\n", 0, empty.start()) + 1
+        raise ValueError(
+            f'The table "{empty[1]}" in line {line} of {name} would have no rows. Correct the code'
+            " in docgen/ that collects them; a table of metrics needs a sample of each metric."
+        )
 
 
 def generated_files() -> dict[Path, str]:
@@ -59,6 +71,7 @@ def generated_files() -> dict[Path, str]:
         folder = ROOT / "docs" / ("" if name.startswith("config.") else "reference")
         mark = f"\n<!-- Generated from docgen/templates/{name} by ./test.sh site. -->\n"
         files[folder / name] = templates.get_template(name).render(values).rstrip() + "\n" + mark
+        check_tables(name, files[folder / name])
     chart = _CHART.read_text("utf-8")
     files[_CHART] = re.sub(r"(?m)^(version|appVersion): .*", rf"\1: {ledgermq.__version__}", chart)
     return files

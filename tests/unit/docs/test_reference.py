@@ -28,6 +28,14 @@ def test_every_program_and_option_is_described() -> None:
     assert re.findall(r"(?m)^\| `(-.*)` \| (?:\\\[.*)? ?\|$", page) == [], "give them help="
 
 
+@pytest.mark.parametrize("rest", ["", "\n", "\n\n| Next |\n|---|\n| row |\n", "\nText"])
+def test_a_generated_table_needs_rows(rest: str) -> None:
+    header = "# Page\n\n| Name | Type |\n|---|--:|"
+    reference.check_tables("page.md", f"{header}\n| a | b |{rest}")
+    with pytest.raises(ValueError, match=r"Name \| Type .* line 3 of page\.md would have no rows"):
+        reference.check_tables("page.md", header + rest)
+
+
 @pytest.mark.parametrize(
     ("unit", "value", "text"),
     [
