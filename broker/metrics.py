@@ -17,7 +17,7 @@ from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.lost_log import LostLog
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.stats import StoreInfo
-from ledgermq.broker.state.topics import is_retry, is_system, system_groups
+from ledgermq.broker.state.topics import is_retry, is_system
 from ledgermq.process.metrics import Figures, Sample
 from ledgermq.remoting.bodies import route
 from ledgermq.remoting.bodies.route import (
@@ -32,7 +32,7 @@ from ledgermq.remoting.bodies.route import (
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.transaction import LateCommit
-from ledgermq.remoting.names import DLQ_PREFIX
+from ledgermq.remoting.names import DLQ_PREFIX, is_broker_group
 
 K = TypeVar("K")
 # Language and version of a client.
@@ -40,7 +40,6 @@ _Program = tuple[str, int]
 
 _MODES = {"CONSUME_ACTIVELY": "pull", "CONSUME_POP": "pop"}
 _DISK = {"storage_type": "local", "storage_medium": "disk"}
-_SYSTEM_GROUPS = frozenset(group.group_name for group in system_groups())
 # Key of a node's figures -> the name of its metric after `ledgermq_archive_`, and the meaning.
 _ARCHIVE = {
     route.ARCHIVE_BEHIND_SECONDS: ("behind_seconds", "Age of the oldest entry not archived"),
@@ -285,7 +284,7 @@ def _consumer(kind: tuple[str, str, _Program]) -> dict[str, str]:
     return {
         "consumer_group": group,
         "consume_mode": _MODES.get(consume_type, "push"),
-        "is_system": str(group in _SYSTEM_GROUPS).lower(),
+        "is_system": str(is_broker_group(group)).lower(),
         **_program(program),
     }
 

@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 _TOLERATED_MS = 60_000
 # Older reports are ignored: that clock may have been set since.
 _FRESH_MS = 2000
-_BYTES = 8
+CLOCK_BYTES = 8
 # The end of the year 9999. No system has a later clock.
 _MAX_WALL_MS = 253_402_300_800_000
 
@@ -44,7 +44,7 @@ class Clocks:
 
     def encode(self) -> bytes:
         """Return this node's clock as the payload of a reply."""
-        return max(self._host.wall_ms(), 0).to_bytes(_BYTES)
+        return max(self._host.wall_ms(), 0).to_bytes(CLOCK_BYTES)
 
     def record(self, peer: NodeId, payload: bytes, *, votes: bool = True) -> None:
         """Record the clock in a peer's reply, if it has one; without a vote, only compare it.
@@ -52,7 +52,7 @@ class Clocks:
         Raises:
             FrameError: the payload cannot be a clock.
         """
-        if len(payload) != _BYTES:
+        if len(payload) != CLOCK_BYTES:
             return
         if (wall_ms := int.from_bytes(payload)) > _MAX_WALL_MS:
             raise FrameError(f"{peer} reports a clock of {wall_ms} ms, after the year 9999")

@@ -13,12 +13,13 @@ from ledgermq.broker.consumers.health.obstacles import Obstacles
 from ledgermq.broker.consumers.health.queues import Queues
 from ledgermq.broker.consumers.health.watch import ConsumerWatch
 from ledgermq.broker.delivery.ended_retries import ended_row
-from ledgermq.broker.delivery.losses import Losses
 from ledgermq.broker.delivery.pop.retries import is_needed_by_others, retry_owners, retry_queues
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts, LiteSwitches
 from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.retention.unread.losses import Losses
+from ledgermq.broker.retention.unread.read_marks import ReadMarks
 from ledgermq.broker.services import BrokerService, Job
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable, HeartbeatChange
@@ -116,6 +117,7 @@ class Coordinator(BrokerService):
         )
         queues = Queues(engine, clients, self.backlogs, pops.count)
         self.watch = ConsumerWatch(config, engine, clients, popped, queues, obstacles)
+        self._marks = ReadMarks(engine, clients, popped)
         self.last_reset: AnsweredReset | None = None
         # By consumer group and client id, while a large request for locks is served.
         self.lock_turns = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
@@ -125,7 +127,7 @@ class Coordinator(BrokerService):
             self.finished,
             self.layouts,
             self.moments,
-            self.watch.holds,
+            self._marks,
             self.skips,
             self.filters,
             self.lite,
@@ -144,6 +146,7 @@ class Coordinator(BrokerService):
 
     def publish_join(self, connection: Connection, event: MemberJoined) -> None:
         """Publish a heartbeat, after the creation of its group."""
+        self._marks.before_join(event.group, event.member)
         if self.clients.member(event.group, connection):
             self.publish(event)
         else:  # it has left meanwhile, but its "latest" still counts
@@ -170,7 +173,7 @@ class Coordinator(BrokerService):
 
     @override
     async def close(self) -> None:
-        for table in self.inherited_retries, self.modes, self.lite, self.layouts:
+        for table in self.inherited_retries, self.modes, self.lite, self.layouts, self._marks:
             await table.close()
 
     # --- changes of operators: each returns when no failover can undo it -----------------------
@@ -179,6 +182,7 @@ class Coordinator(BrokerService):
     async def moving(self, offsets: FlatOffsets) -> AsyncIterator[None]:
         """A context in which to store offsets that may be lower than the present ones."""
         await self.layouts.rewind(offsets)
+        await self._marks.before_move(offsets)
         async with self.popped.overruled(lambda queue: queue in offsets):
             yield
 
@@ -199,6 +203,7 @@ class Coordinator(BrokerService):
         They end last, so a failover in between can only repeat messages.
         """
         node, popped = self.node, self.popped
+        self._marks.before_deletion(group)
         if not with_offsets:
             async with popped.without_rows(lambda queue: queue.group == group):
                 await node.delete_group(group, clean_offsets=False)

@@ -23,6 +23,7 @@ from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.state.group_events import (
     GroupDeleted,
     GroupEvent,
@@ -164,7 +165,7 @@ class LiteGroups(LeaderTask):
                 if mono_ms() > restored_ms:
                     self.subscribers.awaited.clear()
                     await self.trim_claims()
-                if not self._node.gauge.is_rationed:
+                if self._node.gauge.takes(Append.NOTE):
                     await self.sweep()
             took_ms = mono_ms() - start_ms
 

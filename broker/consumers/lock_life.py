@@ -5,6 +5,7 @@ from typing import assert_never
 from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.group_events import (
     Departure,
@@ -41,7 +42,8 @@ class LockLife:
             case MemberLeft(group, member, how):
                 self._left(group, member, has_ended=how is Departure.ENDED)
             case LeadershipChanged(ready=True):
-                groups, is_full = self._engine.metadata.groups, self._engine.gauge.is_full
+                groups = self._engine.metadata.groups
+                is_full = not self._engine.gauge.takes(Append.SEND)
                 self._locks.take_over(groups, mono_ms(), is_full=is_full)
             case LeadershipChanged():
                 self._locks.step_down()

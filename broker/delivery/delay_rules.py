@@ -15,7 +15,7 @@ No message waits in a queue for more than half of `fileReservedTime`, so retenti
 """
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from ledgermq.base.errors import PeerError, shortened
 from ledgermq.broker.config.fields import BrokerConfig
@@ -66,6 +66,19 @@ _TOPICS: Final = (SCHEDULE_TOPIC, WHEEL_TOPIC, TIMER_TOPIC)
 _OFFSET_BITS: Final = 48
 _SHOWN_CHARS: Final = 40
 _QUEUE_BITS: Final = 12
+
+
+class WaitingQueue(NamedTuple):
+    """The delayed or half messages of a queue, for the survey of retention.
+
+    Attributes:
+        first: all messages from this offset on wait.
+        copies: so many bring each to its topic.
+    """
+
+    key: QueueKey
+    first: int
+    copies: int
 
 
 class DelayRules:

@@ -1,6 +1,6 @@
 """Expires the messages of topics with `reserve.time`: the leader raises first offsets of queues.
 
-All topics share the log files, so the disk space is freed only when `retention.py` removes a file.
+All topics share the log files, so the disk space is freed only when retention removes a file.
 Messages that a consumer has popped and not acknowledged, and those that `keep.unread.for` keeps, do
 not expire; neither do later messages of their queue.
 """
@@ -13,8 +13,9 @@ from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.engine import NeededOffsets
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.retention.cleaning.age_clock import AgeClock
+from ledgermq.broker.retention.parcels.history import Parcels
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.bodies.registration import RESERVE_TIME
 from ledgermq.remoting.message.record import peek_record
@@ -32,12 +33,18 @@ class TopicExpirer:
     """Decides which messages expire; the ready leader runs `check` every few seconds."""
 
     def __init__(
-        self, node: Node, reader: MessageReader, clock: AgeClock, needed: NeededOffsets
+        self,
+        node: Node,
+        reader: MessageReader,
+        parcels: Parcels,
+        clock: AgeClock,
+        needed: NeededOffsets,
     ) -> None:
         """`needed`: see `EngineEvents.needed_offsets`."""
         self._node = node
         self._metadata = node.metadata
         self._reader = reader
+        self._parcels = parcels
         self._clock = clock
         self._needed = needed
         self._checks = 0
@@ -90,6 +97,7 @@ class TopicExpirer:
         term = self._node.log.core.term
         timed = {name: t for name, t in self._metadata.expiry.topics.items() if t.hours}
         needed = await self._needed(timed)
+        await self._parcels.catalog.scan()
         # Hours -> the latest store time that has expired, and the log position after it.
         limits: dict[int, tuple[int, int]] = {}
         for name, topic in timed.items():
@@ -125,7 +133,15 @@ class TopicExpirer:
             await budget.pause()
             offset = await queue.first_offset_from(pos)
             offset = min(offset, needed.get((topic, queue_id), offset))
-            if offset > queue.min_offset:
+            if (
+                offset <= queue.min_offset
+                and self._parcels.first_offset((topic, queue_id)) < offset
+            ):
+                carried = await self._reader.offset_by_time(
+                    topic, queue_id, expired_ms + 1, upper=False
+                )
+                offset = min(offset, carried)
+            if offset > self._parcels.first_offset((topic, queue_id)):
                 # Read the last expired message: a damaged unit must not expire young ones.
                 store_ms = await self._reader.store_time_at(topic, queue_id, offset - 1)
                 if store_ms is not None and store_ms <= expired_ms:

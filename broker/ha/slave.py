@@ -13,6 +13,7 @@ from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.dial import dial
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.log.record_head import START
+from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.rpc.security import PeerSecurity, no_secret, other_secret
 from ledgermq.remoting.bodies.route import PEER_SECRET, KVTable
@@ -234,8 +235,8 @@ class Follower:
         gauge = self._slave.gauge
         if gauge.end_pos >= gauge.due_pos:
             gauge.measure()
-        if gauge.refusals.holds and gauge.spares_room:
-            raise ReplicationError(gauge.refusals.text("", gauge.end_pos))
+        if gauge.action.blocking and (reason := gauge.refusal(Append.COPY)):
+            raise ReplicationError(reason)
 
     async def close(self) -> None:
         """Stop copying."""

@@ -1,4 +1,4 @@
-"""The interface to messages that are older than the local log; `broker/archive/` implements it."""
+"""The interface to messages that are older than the local log; parcels and archives have them."""
 
 from collections.abc import Collection
 from typing import NoReturn, Protocol
@@ -27,6 +27,11 @@ class OldMessages(Protocol):
     A result never omits a message that the archive has: in doubt, the awaitable methods raise
     `ArchiveReadError`. They wait for a few seconds at most.
     """
+
+    def is_archived(self, offset: int) -> bool:
+        """Whether a read at this offset needs the archive, which is slow."""
+        del offset
+        return True
 
     def known_first_offset(self) -> int:
         """Return `first_offset` without waiting; a lower number until it is known."""

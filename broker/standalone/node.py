@@ -13,11 +13,11 @@ from ledgermq.base.override import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
-from ledgermq.broker.log.disk_gauge import DiskGauge
 from ledgermq.broker.log.node import BrokerNode, busy
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.record_builder import RecordBuilder
-from ledgermq.broker.log.reserved_room import Append
+from ledgermq.broker.retention.room.admission import Append
+from ledgermq.broker.retention.room.gauge import DiskGauge
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
@@ -178,7 +178,7 @@ class StandaloneNode(BrokerNode):
                 " brokerRole=ASYNC_MASTER",
             )
 
-    def _refuse_all(self, kind: Append = Append.WAITING) -> PeerError | None:
+    def _refuse_all(self, kind: Append = Append.SEND) -> PeerError | None:
         if self._copies.waiting_count >= self._config.send_queue_capacity:
             return busy()
         reason = self.gauge.refusal(kind) if self.ready else "this broker stops"

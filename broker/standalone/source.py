@@ -12,6 +12,7 @@ from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.log.record_head import HEAD_BYTES, size_of
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.queue_table import ConsumeQueues
+from ledgermq.broker.retention.cleaning.standalone import ReadsUnderWay
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message.record import RecordError, peek_record
 
@@ -19,7 +20,6 @@ from . import scan
 from .commit_log import CommitLog
 from .dispatch import StandaloneDispatcher
 from .record_check import StandaloneCheck
-from .retention import ReadsUnderWay
 
 log = logging.getLogger(__name__)
 

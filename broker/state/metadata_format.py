@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from ledgermq.broker.config.log_names import REFILL
+from ledgermq.remoting.names import PARCEL_TOPIC
 
 from .archive_state import ArchiveOp
 from .parts.archive import ArchivePart, ExpiryPart
@@ -19,7 +20,7 @@ from .parts.claims import ClaimPart
 from .parts.groups import GroupPart, OffsetPart
 from .parts.log import Head, LogPart, Noop
 from .parts.stale_marks import StaleMarkPart
-from .parts.topics import TopicPart
+from .parts.topics import TopicCreate, TopicPart
 from .parts.users import UserPart
 
 # In the order of their rows in a dump.
@@ -38,6 +39,9 @@ PARTS: Final[tuple[Part, ...]] = (
 # First byte of every payload. A node stops at an unknown version; its replica would differ.
 PAYLOAD_VERSION: Final = 1
 DUMP_VERSION: Final = 1
+# Instead of both, from the creation of the parcels' topic on. Nothing else differs, but a release
+# that would skip the carried messages stops at it.
+PARCELS_VERSION: Final = 2
 # First byte of a MessagePack array whose length has four bytes.
 _ARRAY_32 = 0xDD
 
@@ -53,7 +57,8 @@ _rows_decoder: msgspec.msgpack.Decoder[list[Tagged]] = msgspec.msgpack.Decoder(l
 
 def encode_op(op: Op) -> bytes:
     """Encode one operation."""
-    return bytes((PAYLOAD_VERSION,)) + _encoder.encode(op)
+    has_parcels = isinstance(op, TopicCreate) and op.config.topic_name == PARCEL_TOPIC
+    return bytes((PARCELS_VERSION if has_parcels else PAYLOAD_VERSION,)) + _encoder.encode(op)
 
 
 def decode_op(index: int, payload: bytes) -> Op:
@@ -64,10 +69,10 @@ def decode_op(index: int, payload: bytes) -> Op:
     """
     if not payload:
         raise MetadataError(f"metadata record {index} is empty. {REFILL}")
-    if payload[0] != PAYLOAD_VERSION:
+    if payload[0] not in (PAYLOAD_VERSION, PARCELS_VERSION):
         raise MetadataError(
             f"metadata record {index} has version {payload[0]}; this program knows version"
-            f" {PAYLOAD_VERSION}. Install the newer ledgermq that the other peers run"
+            f" {PARCELS_VERSION}. Install the newer ledgermq that the other peers run"
         )
     try:
         return _decoder.decode(payload[1:])
@@ -81,9 +86,9 @@ def binds_stores(index: int, payload: bytes) -> bool:
     return isinstance(op, Noop) and op.stores is not None
 
 
-def encode_rows(rows: Iterable[Tagged]) -> Iterator[bytes]:
+def encode_rows(rows: Iterable[Tagged], *, has_parcels: bool = False) -> Iterator[bytes]:
     """Encode a dump; see `encode_array`."""
-    yield bytes((DUMP_VERSION,))
+    yield bytes((PARCELS_VERSION if has_parcels else DUMP_VERSION,))
     yield from encode_array(rows)
 
 
@@ -93,10 +98,10 @@ def decode_rows(data: bytes) -> list[Tagged]:
     Raises:
         MetadataError: the data is damaged, or from a newer program.
     """
-    if data[:1] != bytes((DUMP_VERSION,)):
+    if not data or data[0] not in (DUMP_VERSION, PARCELS_VERSION):
         raise MetadataError(
             f"the snapshot's metadata has version {data[0] if data else 'none'}; this program knows"
-            f" version {DUMP_VERSION}. Install the newer ledgermq that wrote it"
+            f" version {PARCELS_VERSION}. Install the newer ledgermq that wrote it"
         )
     try:
         rows = _rows_decoder.decode(data[1:])

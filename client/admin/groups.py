@@ -26,27 +26,14 @@ from ledgermq.remoting.headers.offset import (
 from ledgermq.remoting.headers.pop import SkipKeyRequest, SkipKeyResponse
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import TopicRequest
-from ledgermq.remoting.names import RETRY_PREFIX, TOOLS_GROUP, TRANSACTION_GROUP
+from ledgermq.remoting.names import RETRY_PREFIX
 
 from .session import Session
 
 # Refusals of brokers that a consumer group does not use.
 GROUP_UNKNOWN = (ResponseCode.CONSUMER_NOT_ONLINE, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
-# Every broker creates these groups itself; no program consumes with them.
-_PREDEFINED_GROUPS = frozenset(
-    {
-        *(TOOLS_GROUP, "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP", "__MONITOR_CONSUMER"),
-        *("CID_ONS-HTTP-PROXY", "CID_ONSAPI_PULL", "CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER"),
-        *(TRANSACTION_GROUP, "CID_SYS_RMQ_TRANS", "DEFAULT_CONSUMER"),
-    }
-)
 # Bytes. A longer response, with hundreds of queues, is decoded in a thread.
 _LONG_RESPONSE = 65_536
-
-
-def is_own_group(name: str) -> bool:
-    """Return whether a program created the consumer group, not the brokers themselves."""
-    return name not in _PREDEFINED_GROUPS and not name.startswith("CID_RMQ_SYS_")
 
 
 # --- settings -------------------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from ledgermq.base.clock import wall_ms
@@ -15,10 +16,10 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.bodies.stats import MessageQueue, OffsetWrapper
-from ledgermq.remoting.names import RETRY_PREFIX
+from ledgermq.remoting.names import RETRY_PREFIX, is_broker_group
 
 from .connections import connected_consumers
-from .groups import groups_of, is_own_group, progress, progress_at, stored_offsets
+from .groups import groups_of, progress, progress_at, stored_offsets
 from .session import Session, TopicMissingError, present_leaders
 from .topics import offset_at, queue_offsets, topic_offsets
 
@@ -216,7 +217,7 @@ async def of_expiry(
     session: Session, topic: str, before_ms: int | None, leaders: Leaders = None
 ) -> Effects:
     """The messages that were stored before a time are removed; None: all."""
-    for group in filter(is_own_group, await groups_of(session, topic)):
+    for group in filterfalse(is_broker_group, await groups_of(session, topic)):
         queues = await _queues(session, group, topic, leaders)
         yield _moves(group, queues, await _offsets_at(session, queues, before_ms))[0]
 
@@ -227,7 +228,7 @@ async def of_fewer_queues(session: Session, topic: str, counts: Mapping[str, int
     def is_removed(queue: MessageQueue) -> bool:
         return queue.queue_id >= counts.get(queue.broker_name, queue.queue_id + 1)
 
-    groups = list(filter(is_own_group, await groups_of(session, topic)))
+    groups = list(filterfalse(is_broker_group, await groups_of(session, topic)))
     for group in groups:
         queues = await _queues(session, group, topic)
         yield Effect(Kind.LOSES, group, topic, sum(queues[q].lag for q in queues if is_removed(q)))

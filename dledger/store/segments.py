@@ -89,6 +89,8 @@ class Segments:
         # Descriptors of removed files: those that still take space, and those that are empty.
         self._to_empty: deque[tuple[int, Freeing]] = deque()
         self._dropped: deque[int] = deque()
+        # Those of the first kind, until their space is freed.
+        self._emptying: set[int] = set()
         self._dirty: set[int] = set()
         # A file was created whose name may not be on disk yet.
         self._has_new_names = False
@@ -279,6 +281,7 @@ class Segments:
             self.disk.remove(self.path_of(base))
         # Even without files to remove: an earlier process may have been killed before this sync.
         self.disk.sync_folder(self.folder)
+        self._emptying.update(removed)
         self._to_empty += [(fd, freeing) for fd in removed]
         if self.threads is None:
             self._empty_dropped()
@@ -288,6 +291,11 @@ class Segments:
         while len(self._dropped) > _KEPT_OPEN:
             self.disk.close(self._dropped.popleft())
 
+    @property
+    def emptying(self) -> int:
+        """The number of removed files that still take space."""
+        return len(self._emptying)
+
     def _empty_dropped(self) -> None:
         """Free the space of removed files. May run in several threads."""
         with suppress(IndexError):
@@ -295,6 +303,7 @@ class Segments:
                 fd, freeing = self._to_empty.popleft()
                 with freeing(self.segment_bytes):
                     self.disk.truncate(fd, 0)
+                self._emptying.discard(fd)
                 # Only now may it be closed: the system can reuse a closed descriptor at any time.
                 self._dropped.append(fd)
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ledgermq.broker.log.disk_limits import DiskUse
+from ledgermq.broker.retention.room.limits import DiskUse
 from ledgermq.dledger.disk import OsDisk, gather_cached
 from ledgermq.dledger.server import LogServer
 

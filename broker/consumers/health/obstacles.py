@@ -11,6 +11,7 @@ from ledgermq.broker.consumers.filter_conflicts import STARTING_MS, FilterConfli
 from ledgermq.broker.consumers.queue_modes import QueueModes
 from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.remoting.acl.access import Access
@@ -77,7 +78,8 @@ class Obstacles:
     ) -> dict[tuple[str, int], Obstacle]:
         """Return the obstacles of stalled queues, by their places."""
         found, cuts = {}, {}
-        disk = f"{self._gauge.use.ratio:.0%} of the disk is used" if self._gauge.is_short else ""
+        is_short = not self._gauge.takes(Append.SEND)
+        disk = f"{self._gauge.use.ratio:.0%} of the disk is used" if is_short else ""
         for queue in queues:
             await budget.pause()
             topic, queue_id = queue.place

@@ -20,6 +20,9 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.pop.popped import PoppedMessages
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.leader_task import LeaderTask
+from ledgermq.broker.retention.unread.holders import Holders
+from ledgermq.broker.retention.unread.removed_messages import RemovedMessages
+from ledgermq.broker.retention.unread.survey import HoldSurvey
 from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.attributes import max_wait_ms
@@ -38,19 +41,17 @@ from ledgermq.broker.state.group_events import (
 from ledgermq.remoting.bodies.group import MUTED, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.health import GroupReport, Kind, State
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.names import PERM_READ
+from ledgermq.remoting.names import PERM_READ, is_broker_group
 
 from . import rules
-from .backlog import OWN_GROUPS, Reading
+from .backlog import Reading
 from .crashes import crashing_message
 from .facts import STUCK, GroupFacts, Now
-from .holds import Holds
 from .members import ask_members
 from .messages import read_message
 from .obstacles import Obstacles
 from .progress import Progress, with_sample
 from .queues import Queues, Survey
-from .removed_messages import RemovedMessages
 from .restarts import Deaths
 from .stalls import StalledGroup
 from .track import Track
@@ -69,7 +70,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
 
     Attributes:
         backlogs: measures what they have not finished.
-        holds: finds the messages that keep their log files for them.
+        holders, holds: say who holds which unread messages, and add them up.
         removed: counts what they lose to retention.
     """
 
@@ -89,8 +90,9 @@ class ConsumerWatch(LeaderTask, BrokerService):
         self._popped = popped
         self._queues = queues
         self.backlogs = queues.backlogs
-        self.holds = Holds(config, engine, clients, popped, queues.backlogs)
-        self.removed = RemovedMessages(config, engine, clients, queues.backlogs, self.holds)
+        self.holders = Holders(config, engine, clients, queues.backlogs)
+        self.holds = HoldSurvey(config, engine, popped, queues.backlogs, self.holders)
+        self.removed = RemovedMessages(config, engine, clients, queues.backlogs, self.holders)
         self._obstacles = obstacles
         self._tracks: dict[str, Track] = {}
         self._surveying = asyncio.Lock()
@@ -265,7 +267,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         if deaths.are_many and not ids:
             unknown = sorted(set(deaths.topics).difference(r.topic for r in readings))
             readings += filter(None, (self.backlogs.reading(group, name) for name in unknown))
-        if group in OWN_GROUPS or not (
+        if is_broker_group(group) or not (
             ids or rejection or readings or any(self.removed.causes(group))
         ):
             tracks.pop(group, None)

@@ -92,7 +92,7 @@ def retry_queues(known: Mapping[str, TopicConfig], group: str, topic: str) -> li
     """Return the retry queues of a group that pops `topic`, from the last one down to queue 0.
 
     Queue 0, or one queue for each priority level, is included even before the retry topic has it.
-    For further queues see `unread.py`.
+    A store may have further queues, with messages that `keep.unread.for` has moved there.
     """
     retry = topics.pop_retry_topic(group, topic)
     if retry == topic:

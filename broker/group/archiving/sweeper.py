@@ -40,8 +40,8 @@ from ledgermq.broker.group.node import Node
 from ledgermq.broker.interfaces import not_leader
 from ledgermq.broker.log.engine import NeededOffsets
 from ledgermq.broker.log.leader_task import LeaderTask
-from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.queues.queue_snapshot import decode_payload
+from ledgermq.broker.retention.cleaning.age_clock import AgeClock
 from ledgermq.broker.state.metadata import Metadata
 
 log = logging.getLogger(__name__)

@@ -1,5 +1,8 @@
 """Queries of messages by key."""
 
+from collections.abc import AsyncIterator
+
+from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.key_index.key_index import Found
 from ledgermq.broker.key_index.record_keys import keys_of
 from ledgermq.broker.requests.context import RequestContext
@@ -79,17 +82,30 @@ async def find(broker: RequestContext, header: QueryMessageRequest) -> tuple[Fou
     found = await index.query(
         header.topic, header.key, count, header.begin_timestamp, header.end_timestamp
     )
-    records: list[bytes] = []
+    records: dict[bytes, None] = {}
     room = _MAX_ANSWER_BYTES
-    for offset in dict.fromkeys(found.offsets):  # a record may contain the key twice
-        record = await broker.reader.read_queued_record(offset)
-        if record is None or not _matches(header, record) or broker.has_expired(record):
+    async for record in _candidates(broker, index, header, found, count):
+        if not _matches(header, record) or broker.has_expired(record):
             continue
         room -= len(record)
-        if room < 0 and records:
+        if (room < 0 and records) or len(records) >= count:
             break
-        records.append(record)
+        records[record] = None
     return found, b"".join(reversed(records))
+
+
+async def _candidates(
+    broker: RequestContext, index: IndexView, header: QueryMessageRequest, found: Found, count: int
+) -> AsyncIterator[bytes]:
+    """Yield the local records with the key's hash, then the carried ones; the newest first."""
+    for offset in dict.fromkeys(found.offsets):  # a record may contain the key twice
+        if record := await broker.reader.read_queued_record(offset):
+            yield record
+    parcels = broker.engine.parcels
+    async for record in parcels.with_key(
+        index, header.topic, header.key, count, header.begin_timestamp
+    ):
+        yield record
 
 
 def _matches(header: QueryMessageRequest, record: bytes) -> bool:

@@ -3,10 +3,10 @@
 from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.broker.log.disk_limits import bytes_text
 from ledgermq.broker.lost_log import REPORTED_MS
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.retention.room.limits import bytes_text
 from ledgermq.remoting.bodies.store_reports import StoreKind, StoreReports
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response

@@ -11,7 +11,6 @@ from ledgermq.client.admin.failover import NoLeaderError
 from ledgermq.client.admin.groups import (
     group_table,
     groups_of,
-    is_own_group,
     progress_at,
     progress_of_all,
     stored_offsets,
@@ -44,6 +43,7 @@ from ledgermq.remoting.names import (
     SCHEDULE_TOPIC,
     SELF_TEST_TOPIC,
     TRANSACTION_GROUP,
+    is_broker_group,
 )
 from ledgermq.remoting.response_codes import ResponseCode
 
@@ -173,7 +173,9 @@ async def with_details(session: Session, broker: Broker) -> Broker:
             if topic not in system and not topic.startswith((*_OF_GROUPS, RETIRED_PREFIX))
         },
         static_topics=frozenset(topics.topic_queue_mapping_detail_map or ()),
-        groups={group: found for group, found in sorted(groups.items()) if is_own_group(group)},
+        groups={
+            group: found for group, found in sorted(groups.items()) if not is_broker_group(group)
+        },
         unread=await unread(session, address),
         users=await _user_names(session, broker),
         is_retired=retired_topic(broker.name) in topics.topic_config_table,
@@ -203,7 +205,7 @@ async def unread(session: Session, address: str, topic: str | None = None) -> di
     found: dict[str, int] = {}
     for by_group in stats.consume_stats_list:
         for group, topics in by_group.items():
-            if not is_own_group(group):
+            if is_broker_group(group):
                 continue
             rows = {queue: row for one in topics for queue, row in one.offset_table.items()}
             if narrowed and topics:
@@ -252,7 +254,7 @@ async def _own_backlog(session: Session, broker: Broker) -> Remaining:
     topics = {n: t for n, t in table.items() if n in broker.topics or n.startswith(_OF_GROUPS)}
     bounds = {topic: await _ends(session, broker.address, topic) for topic in topics}
     counts = {topic: count for topic, ends in bounds.items() if (count := behind(ends, {}))}
-    known = [(t, g) for t in counts for g in await groups_of(session, t) if is_own_group(g)]
+    known = [(t, g) for t in counts for g in await groups_of(session, t) if not is_broker_group(g)]
     readers = implied_readers(topics, broker.groups, known)
     offsets = await stored_offsets(session, broker.address)
     backlogs: dict[str, dict[str, int]] = {}

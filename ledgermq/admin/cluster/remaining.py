@@ -1,17 +1,14 @@
 """Decides whether a drained broker may stop."""
 
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
-from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
+from ledgermq.remoting.names import CELERY_BUS, DLQ_PREFIX, RETRY_PREFIX
 
 from .placement import open_queues
 from .uncounted import Uncounted
 
-# The topic of Celery's transient messages, in any virtual host; see `celery_transport/inbox.py`.
-_CELERY_BUS = re.compile(r"(.*-)?celery-bus(-[0-9a-f]{8})?")
 _NAMED_TOPICS = 5
 
 
@@ -84,7 +81,7 @@ def needs_reader(topic: str) -> bool:
 
     Dead letters are copied instead, and processes read Celery's bus without a consumer group.
     """
-    return not topic.startswith(DLQ_PREFIX) and not _CELERY_BUS.fullmatch(topic)
+    return not topic.startswith(DLQ_PREFIX) and not CELERY_BUS.fullmatch(topic)
 
 
 def behind(ends: Mapping[int, tuple[int, int]], done: Mapping[int, int]) -> int:

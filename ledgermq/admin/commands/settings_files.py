@@ -21,7 +21,7 @@ from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.base.errors import PeerError
 from ledgermq.client.admin import previews
 from ledgermq.client.admin.brokers import broker_config
-from ledgermq.client.admin.groups import group_table, is_own_group, put_groups
+from ledgermq.client.admin.groups import group_table, put_groups
 from ledgermq.client.admin.hidden_messages import reporting_queues
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import put_topics, system_topics, topic_table
@@ -39,7 +39,7 @@ from ledgermq.client.errors import AdminError
 from ledgermq.remoting import fastjson
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigList
-from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX, is_broker_group
 
 from .topic_change import warn_of_reordering
 
@@ -129,7 +129,7 @@ async def _groups(session: Session, addr: str) -> dict[str, Any]:
     return {
         name: msgspec.json.decode(group.encode())
         for name, group in sorted(table.items())
-        if is_own_group(name)
+        if not is_broker_group(name)
     }
 
 

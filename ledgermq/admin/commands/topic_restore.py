@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace as with_fields
-from itertools import chain
+from itertools import chain, filterfalse
 from pathlib import Path
 
 import click
@@ -24,7 +24,7 @@ from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.store_tools.past_offsets import past_offsets
 from ledgermq.client.admin.connections import connections_of
 from ledgermq.client.admin.failover import despite_failover
-from ledgermq.client.admin.groups import groups_of, is_own_group
+from ledgermq.client.admin.groups import groups_of
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import topic_config
 from ledgermq.client.errors import AdminError
@@ -36,7 +36,7 @@ from ledgermq.remoting.bodies.registration import (
     TopicConfig,
     retired_topic,
 )
-from ledgermq.remoting.names import PERM_RW, RETRY_PREFIX
+from ledgermq.remoting.names import PERM_RW, RETRY_PREFIX, is_broker_group
 
 from .archive import parse_time, progress, store_errors
 
@@ -255,14 +255,14 @@ async def _offsets(sources: Mapping[str, PastTopic], reach: Reach) -> dict[str, 
     found: dict[str, dict[Queue, int]] = {}
     for name, past in sources.items():
         for group, offsets in (await past_offsets(past, reach)).items():
-            if is_own_group(group):
+            if not is_broker_group(group):
                 found.setdefault(group, {}).update({Queue(name, q): n for q, n in offsets.items()})
     return found
 
 
 def _consumer_groups(sources: Mapping[str, PastTopic]) -> set[str]:
     found = (past.state.metadata.groups_with_offsets(past.topic) for past in sources.values())
-    return set(filter(is_own_group, chain.from_iterable(found)))
+    return set(filterfalse(is_broker_group, chain.from_iterable(found)))
 
 
 async def _restore(
@@ -284,7 +284,7 @@ async def _restore(
 
     async def require_stopped() -> list[str]:
         """Return the consumer groups that the brokers know for the topic."""
-        known = list(filter(is_own_group, await groups_of(session, topic)))
+        known = list(filterfalse(is_broker_group, await groups_of(session, topic)))
         await _require_stopped(filling, offsets if keeps_offsets else {*offsets, *known})
         return known
 

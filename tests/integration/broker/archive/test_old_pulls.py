@@ -13,7 +13,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import downloads, lookup, sorting
 from ledgermq.broker.archive.format import decode_directory
 from ledgermq.broker.archive.generations import ArchiveReader
-from ledgermq.broker.log.disk_gauge import DiskGauge
+from ledgermq.broker.retention.room.gauge import DiskGauge
 from ledgermq.broker.store_tools.archive_restore import restore_from_archive
 from ledgermq.broker.store_tools.import_store import import_java_store
 from ledgermq.remoting.bodies.stats import ConsumeStats, TopicStatsTable

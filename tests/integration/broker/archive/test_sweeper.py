@@ -13,7 +13,7 @@ from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive.names import Kind, Name
 from ledgermq.broker.group.archiving import sweeper, uploader
 from ledgermq.broker.group.archiving.status import archive_figures
-from ledgermq.broker.log.retention_rules import AgeClock
+from ledgermq.broker.retention.cleaning.age_clock import AgeClock
 from ledgermq.broker.store_tools import backup
 from ledgermq.remoting.message import decode_records
 from tests.integration.broker.store_tools.test_archive_restore import next_ms, restore, verify

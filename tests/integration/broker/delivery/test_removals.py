@@ -12,7 +12,7 @@ from ledgermq.base import budget
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import delayed, recalls
 from ledgermq.broker.delivery.removals import Removals
-from ledgermq.broker.log.reserved_room import Waiting
+from ledgermq.broker.retention.room.admission import Waiting
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers

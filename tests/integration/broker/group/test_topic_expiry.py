@@ -7,7 +7,7 @@ import pytest
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.app import BrokerApp
-from ledgermq.broker.log.retention_rules import AgeClock
+from ledgermq.broker.retention.cleaning.age_clock import AgeClock
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request

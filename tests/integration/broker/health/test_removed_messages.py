@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ledgermq import Consumer
-from ledgermq.broker.delivery.losses import REPORTED_MS, Loss
+from ledgermq.broker.retention.unread.losses import REPORTED_MS, Loss
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.delivery.test_removals import set_disk
 from tests.integration.broker.group.test_topic_expiry import Hour

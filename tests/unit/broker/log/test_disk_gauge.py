@@ -7,10 +7,10 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.log.disk_gauge import DiskGauge, read_disks
-from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse, report_of, reported_excess
 from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
-from ledgermq.broker.log.reserved_room import Append, Waiting
+from ledgermq.broker.retention.room.admission import Append, Waiting
+from ledgermq.broker.retention.room.gauge import DiskGauge, read_disks
+from ledgermq.broker.retention.room.limits import DiskLimits, DiskUse, report_of, reported_excess
 from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
 from tests.support.disks import disk_at
 

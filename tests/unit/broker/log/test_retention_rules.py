@@ -7,9 +7,15 @@ from typing import Any
 import pytest
 
 from ledgermq.broker.config.load import BrokerConfig, load_config
-from ledgermq.broker.log.disk_limits import DiskLimits, DiskUse
 from ledgermq.broker.log.holds import Hold, Unread
-from ledgermq.broker.log.retention_rules import AgeClock, LogFile, Measurements, decide, local_hour
+from ledgermq.broker.retention.cleaning.age_clock import (
+    AgeClock,
+    LogFile,
+    Measurements,
+    decide,
+    local_hour,
+)
+from ledgermq.broker.retention.room.limits import DiskLimits, DiskUse
 from ledgermq.dledger.raft.disks import DiskReport
 
 HOUR_MS = 3_600_000

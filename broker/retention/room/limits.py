@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Self
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.dledger.raft.disks import DiskReport
 
-# Copies may fill the disk up to this percentage. The rest is for pop notes, offsets and snapshots.
+# Above this percentage, the rest is for what frees the oldest file, and for offsets and snapshots.
 COPY_PERCENT: Final = 98
 # Shares of `diskSpaceEnoughFreeBytes`. With 6 GiB, three nodes on one disk can each copy a log file
 # between the last two limits.
@@ -18,11 +18,15 @@ _FORCED, _FULL, _COPIES = 5 / 6, 2 / 3, 1 / 12
 
 
 class DiskUse(NamedTuple):
-    """Bytes of a file system, as `df` counts them: `free` omits what is `reserved` for root."""
+    """Bytes of a file system, as `df` counts them: `free` omits what is `reserved` for root.
+
+    `device` is equal for the nodes that share the file system; 0: it is not known.
+    """
 
     used: int
     free: int
     reserved: int = 0
+    device: int = 0
 
     @property
     def unused(self) -> int:
@@ -47,7 +51,7 @@ class DiskLimits(NamedTuple):
         low: with fewer, expired files are removed at any hour.
         forced: with fewer, files of any age are removed, if `cleanFileForciblyEnable` allows it.
         full: with fewer, sends are refused.
-        copies: with fewer, waiting messages are not copied out of old files.
+        copies: with fewer, the rest is for the appends that free the oldest file.
     """
 
     low: int
@@ -75,10 +79,10 @@ class DiskLimits(NamedTuple):
 
 
 def report_of(config: BrokerConfig, use: DiskUse, limits: DiskLimits, unfreed: int) -> DiskReport:
-    """Return what a node reports to its leader; `unfreed` bytes of removed files are still used.
+    """Return the report by which Raft chooses a leader; `unfreed` bytes of removed files are used.
 
-    The leader compares the percentage with the configured ones. So it exceeds one only if the disk
-    has passed that limit, and is rounded up.
+    The percentage is rounded up, and exceeds a configured one only if the disk has passed that
+    limit.
     """
     forced = config.disk_space_clean_forcibly_percent
     if use.free < limits.full:
@@ -88,18 +92,6 @@ def report_of(config: BrokerConfig, use: DiskUse, limits: DiskLimits, unfreed: i
         return DiskReport(percent=forced + math.ceil(100 * (limits.forced - use.free) / use.size))
     highest = forced if use.free < limits.low else min(forced, config.disk_max_used_percent)
     return DiskReport(percent=min(math.ceil(100 * use.used / use.size), highest))
-
-
-def reported_excess(config: BrokerConfig, report: DiskReport, log_bytes: int) -> int:
-    """Return the fewest bytes that a node with this report must free; 0 if that would not help.
-
-    The size of its disk is unknown, but is at least that of the log.
-    """
-    over = report.percent - config.disk_space_clean_forcibly_percent
-    if report.is_full:
-        limits = DiskLimits.of(config, DiskUse(log_bytes, 0))
-        return 0 if report.is_unfreed else max(limits.forced - limits.full, 1)
-    return (over - 1) * log_bytes // 100 + 1 if over > 0 else 0
 
 
 def full_text(config: BrokerConfig, use: DiskUse) -> str:

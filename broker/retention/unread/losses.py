@@ -19,7 +19,8 @@ from ledgermq.broker.state.group_events import (
 )
 from ledgermq.broker.state.hidden_rows import LOSS_IDS
 from ledgermq.broker.state.topics import pop_retry_topic, retry_topic
-from ledgermq.remoting.bodies.group import MUTED
+
+from .exemptions import group_holds
 
 log = logging.getLogger(__name__)
 
@@ -57,25 +58,13 @@ def _store(node: BrokerNode, group: str, topic: str, loss: Loss) -> None:
     node.flush_offsets_of(group)
 
 
-def is_muted(node: BrokerNode, group: str) -> bool:
-    """Whether a consumer group has the attribute `health.muted`."""
-    settings = node.metadata.groups.get(group)
-    return settings is not None and settings.attributes.get(MUTED) == "true"
-
-
 def _progress(node: BrokerNode, group: str, topic: str) -> int:
     return 1 + sum(node.query_offsets(group, topic).values())
 
 
-def is_idle_since_loss(node: BrokerNode, group: str, topic: str) -> bool:
-    """Whether a group has lost messages of a topic, and has committed nothing there since."""
-    stored = _stored(node, group, topic).progress
-    return bool(stored) and stored == _progress(node, group, topic)
-
-
 def record_loss(node: BrokerNode, group: str, topic: str, number: int) -> None:
-    """Log and store that a group loses messages of a topic, unless it is muted."""
-    if not (number and node.ready and topic in node.metadata.topics) or is_muted(node, group):
+    """Log and store that a group loses messages of a topic, unless it lets them go."""
+    if not (number and node.ready and topic in node.metadata.topics and group_holds(node, group)):
         return
     progress = _progress(node, group, topic)
     loss = _stored(node, group, topic).with_more(number, progress, node.records.wall_ms())
@@ -121,6 +110,6 @@ class Losses:
 
 def recent_losses(node: BrokerNode, group: str) -> dict[str, Loss]:
     """Return the losses that are still reported, by topic."""
-    tables = {} if is_muted(node, group) else node.metadata.offsets.get(group, {})
+    tables = node.metadata.offsets.get(group, {}) if group_holds(node, group) else {}
     found = ((t, _stored(node, group, t)) for t, rows in tables.items() if LOSS_IDS[0] in rows)
     return {t: loss for t, loss in found if node.records.wall_ms() - loss.last_ms < REPORTED_MS}

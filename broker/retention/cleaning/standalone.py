@@ -1,7 +1,7 @@
-"""Removes old files of a standalone commitlog, and measures the disk.
+"""Removes old files of a standalone commitlog.
 
-The age of a file is the time since its last write, by the file system; the rules are those of
-`log/retention_rules.py`. Source: docs/internals/upstream/broker-behaviour.md §11.
+The age of a file is the time since its last write, by the file system. Source:
+docs/internals/upstream/broker-behaviour.md §11.
 """
 
 import asyncio
@@ -11,15 +11,17 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
+from ledgermq.base.override import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.log.disk_gauge import DiskGauge, ReadDisks
 from ledgermq.broker.log.engine import BeforeRemoval, FindUnread, hold_nothing, keep_nothing
-from ledgermq.broker.log.forced_removal import Excess
-from ledgermq.broker.log.retention_base import RetentionBase
-from ledgermq.broker.log.retention_rules import AgeClock, LogFile, local_hour
+from ledgermq.broker.retention.room.gauge import DiskGauge, ReadDisks
+from ledgermq.broker.retention.room.policy import LogFile
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments, translated_error
+
+from .age_clock import AgeClock, local_hour
+from .cleaner import Cleaner
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +59,7 @@ class ReadsUnderWay:
         return base in self._counts
 
 
-class Retention(RetentionBase):
+class StandaloneCleaner(Cleaner):
     """Checks the files every `cleanResourceInterval`, and at once if the disk needs room.
 
     It removes the oldest file first and applies the rules again after each one, so that forced
@@ -80,6 +82,8 @@ class Retention(RetentionBase):
         reads: ReadsUnderWay,
         before_removal: BeforeRemoval = keep_nothing,
         find_unread: FindUnread = hold_nothing,
+        slaves_read_parcels: Callable[[], bool] = lambda: False,
+        begin_parcels: Callable[[], Awaitable[None]] | None = None,
         flushed: Callable[[], Awaitable[None]] | None = None,
         last_store_ms: int = 0,
         mtime_ms: Callable[[int], int] | None = None,
@@ -100,6 +104,7 @@ class Retention(RetentionBase):
             on_stop: the node must stop, for this reason.
             reads: current reads of the log.
             before_removal, find_unread: see `EngineEvents`.
+            slaves_read_parcels, begin_parcels: see the abstract methods of `Cleaner`.
             flushed: waits until the log is on disk up to its present end.
             last_store_ms: see `AgeClock`.
             mtime_ms: returns the time of the last write, in ms since 1970, to the file that starts
@@ -113,6 +118,7 @@ class Retention(RetentionBase):
             DiskGauge(config, read_disks, log_bounds, host.mono_ms),
             AgeClock(host.wall_ms, host.mono_ms, last_store_ms),
             find_unread=find_unread,
+            before_removal=before_removal,
             hour=lambda: hour_of(host.wall_ms()),
         )
         self.gauge.watch(commit_log.segments)
@@ -123,7 +129,8 @@ class Retention(RetentionBase):
         self._on_begin_moved = on_begin_moved
         self._on_stop = on_stop
         self._reads = reads
-        self._before_removal = before_removal
+        self._slaves_read_parcels = slaves_read_parcels
+        self._on_parcels = begin_parcels
         self._flushed = flushed
         self._mtime_ms = mtime_ms or self._file_time_ms
         self._pause = pause
@@ -137,8 +144,17 @@ class Retention(RetentionBase):
         self.gauge.measure()
         self._task = asyncio.create_task(self.gauge.repeat(self.check, self._on_stop))
 
+    @override
+    def _others_read_parcels(self) -> bool:
+        return self._slaves_read_parcels()
+
+    @override
+    async def _begin_parcels(self) -> None:
+        if self._on_parcels is not None:
+            await self._on_parcels()
+
     def _measured(self) -> None:
-        if self.gauge.excess:
+        if any(margin < gap for margin, gap in self.gauge.margins()):
             self.gauge.hurry()
 
     async def close(self) -> None:
@@ -158,35 +174,32 @@ class Retention(RetentionBase):
         await self._spare.renew()
         gauge, segments = self.gauge, self._log.segments
         for _ in range(self._config.delete_file_batch_max):
-            excess = Excess(gauge.needed_bytes, 0, gauge.end_pos)
-            needed = self._forced.needed_bytes(excess, self._mono_ms(), is_pending=False)
-            base, is_low = min(segments.bases, default=0), gauge.use.free < gauge.limits.low
-            bases = segments.bases[:-1][: self._config.delete_file_batch_max]
+            base = min(segments.bases, default=0)
+            bases = segments.bases[:-1]
             files = [LogFile(b + segments.segment_bytes, self._mtime_ms(b)) for b in bases]
-            m = self._measurements(files, base, needed, is_low=is_low)
-            action = await self._decide(m, base, is_regular=is_regular)
+            action = await self._decide(files, base, 0, is_regular=is_regular)
             if action is None:
                 return False
-            awaits_pops = action.refusals.holds and not self._config.is_slave
+            awaits_pops = action.blocking and not self._config.is_slave
             if self._spare.is_needed and (action.files or awaits_pops):
                 self._spare.release()
             if not action.files:
                 self._requested_checks = max(self._requested_checks - is_regular, 0)
-                return not needed and excess.own > 0
+                return gauge.measured.begin_pos < base
             following = files[0].end_pos
             if following > self._dispatched():
                 self._save_soon()
                 gauge.hurry()
                 return True
-            if not await self._before_removal(following):
-                return False
+            if not await self._prepare(following):
+                return not self._stuck_pos
             if self._flushed is not None:
                 await self._flushed()  # else a power loss could take both the copies and the file
             if not self._remove(base):
                 return False
-            self._forced.removed(excess, needed - (following - base), self._mono_ms())
             await self._pause(self._config.delete_commit_log_files_interval_ms / 1000)
             gauge.measure()
+        gauge.hurry()
         return True
 
     def _file_time_ms(self, base: int) -> int:

@@ -10,9 +10,8 @@ from random import Random
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.retention.room.gauge import DiskGauge
 from ledgermq.dledger.host import Host, finish_in_thread
-
-from .disk_gauge import DiskGauge
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +44,8 @@ class SpareFile:
     @property
     def is_needed(self) -> bool:
         """Whether the disk has less room than the file would free."""
-        return self._gauge.is_full and self._gauge.use.free < self._gauge.last_bytes
+        gauge = self._gauge
+        return gauge.use.free < min(gauge.limits.full, gauge.last_bytes)
 
     def release(self) -> None:
         """Delete the file; call it only if the rules allow the removal of a log file."""

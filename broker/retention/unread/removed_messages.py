@@ -3,26 +3,34 @@
 The messages are counted before their removal: afterwards, consumers move past them at once.
 """
 
+import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.delivery.losses import REPORTED_MS, recent_losses, record_loss
+from ledgermq.broker.consumers.health.backlog import Backlogs, Reading
+from ledgermq.broker.consumers.health.facts import QueueFacts
 from ledgermq.broker.log.engine import Engine
-from ledgermq.broker.log.retention_rules import OLDEST_SHARE
+from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.retention.room.holds import Strength
+from ledgermq.broker.retention.room.policy import OLDEST_SHARE
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.process.metrics import Sample
 from ledgermq.remoting.bodies.health import Cause, Kind
-from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.bodies.route import DiskState
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.names import is_broker_group
 
-from .backlog import OWN_GROUPS, Backlogs, Reading
-from .facts import QueueFacts
-from .holds import Holds
+from .exemptions import group_holds
+from .holders import Holders
+from .losses import REPORTED_MS, recent_losses, record_loss
 
+log = logging.getLogger(__name__)
+
+# Returns how many messages of a queue are removed, from an offset on.
+_Count = Callable[[QueueKey, int], Awaitable[int]]
 _HOUR_MS: Final = 3_600_000
 
 
@@ -35,62 +43,66 @@ class RemovedMessages:
         engine: Engine,
         clients: ClientTable[Connection],
         backlogs: Backlogs,
-        holds: Holds,
+        holders: Holders,
     ) -> None:
         self._config = config
         self._engine = engine
         self._clients = clients
         self._backlogs = backlogs
-        self._holds = holds
+        self._holders = holders
         # The messages before this log position are counted; their files may still exist.
         self._counted_pos = 0
 
     async def before_removal(self, pos: int) -> None:
         """Record the losses of a log that will begin at a position; all copies must be made."""
-        reader, start_pos = self._engine.reader, self._counted_pos
-        if pos <= start_pos or not self._engine.node.ready or reader.archive_keeps(pos):
+        engine, start_pos = self._engine, self._counted_pos
+        is_archived = engine.reader.archive_keeps(pos) and not engine.parcels.catalog.is_used
+        if pos <= start_pos or not engine.node.ready or is_archived:
             return
-        known: dict[tuple[str, int], range] = {}
+        known: dict[QueueKey, tuple[list[range], list[range]]] = {}
 
-        async def removed(place: tuple[str, int]) -> range:
-            if place not in known:
-                find = reader.queue(*place).first_offset_from
-                known[place] = range(await find(start_pos), await find(pos))
-            return known[place]
+        async def count(key: QueueKey, first: int) -> int:
+            if key not in known:
+                removed = engine.parcels.removed
+                counted = await removed(key, start_pos) if start_pos > engine.begin_pos else []
+                known[key] = await removed(key, pos), counted
+            return _number(known[key][0], first) - _number(known[key][1], first)
 
         await self._backlogs.prepare()
-        await self._record(self._backlogs.groups(), None, removed)
-        await self._holds.log_lost_letters(start_pos, pos)
+        await engine.parcels.catalog.scan()
+        await self._record(self._backlogs.groups(), None, count)
+        lost: Counter[str] = Counter()
+        for part in await self._holders.unclaimed():
+            lost[part.key[0]] += await count(part.key, part.first)
+            await budget.pause()
+        for topic, number in (+lost).items():
+            log.warning("retention removes %d messages of %s that nobody has read", number, topic)
         self._counted_pos = pos
 
     async def before_expiry(self, topic: str, first_offsets: Mapping[int, int]) -> None:
         """Record the losses of a topic whose queues will begin at these offsets."""
 
-        async def removed(place: tuple[str, int]) -> range:
-            return range(first_offsets.get(place[1], 0))
+        async def count(key: QueueKey, first: int) -> int:
+            return first_offsets.get(key[1], 0) - first
 
         metadata = self._engine.metadata
         groups = [g for g, tables in metadata.offsets.items() if topic in tables]
         groups += metadata.stale_marks.topics.get(topic, ())
         await self._backlogs.prepare()
-        await self._record(dict.fromkeys(groups), topic, removed)
+        await self._record(dict.fromkeys(groups), topic, count)
 
-    async def _record(
-        self,
-        groups: Iterable[str],
-        topic: str | None,
-        removed: Callable[[tuple[str, int]], Awaitable[range]],
-    ) -> None:
+    async def _record(self, groups: Iterable[str], topic: str | None, count: _Count) -> None:
         for group in groups:
             await budget.pause()
-            if group in OWN_GROUPS or self._clients.message_model(group) == "BROADCASTING":
+            if is_broker_group(group) or self._clients.message_model(group) == "BROADCASTING":
                 continue
             lost: Counter[str] = Counter()
-            for reading in [r for r in self._backlogs.readings(group) if topic in (None, r.topic)]:
+            for reading in self._holders.readings(group):
+                if topic not in (None, reading.topic):
+                    continue
                 for queue in await self._backlogs.of_topic(group, reading):
                     if (first := await self._backlogs.first_unread(group, queue)) < queue.end:
-                        offsets = await removed(queue.place)
-                        number = offsets.stop - max(offsets.start, first)
+                        number = await count(queue.place, first)
                         lost[reading.origin] += min(max(number, 0), queue.lag)
             for name, number in lost.items():
                 record_loss(self._engine.node, group, name, number)
@@ -125,19 +137,25 @@ class RemovedMessages:
         pos = engine.begin_pos + max(int(engine.gauge.log_bytes * OLDEST_SHARE), file_bytes)
         if pos > engine.end_pos or engine.reader.archive_keeps(pos):
             return []
-        origins = {reading.topic: reading.origin for reading in readings}
+        if not group_holds(engine.node, group):
+            return []
+        held = {
+            r.topic: self._holders.strength(group, r) for r in readings if self._holders.counts(r)
+        }
         hours = min(self._config.file_reserved_hours, 24 * self._config.unread_reserved_days)
         detail, found = f"{engine.gauge.use.ratio:.0%} of the disk is used", []
-        for queue in (q for q in queues if q.waiting_ms):
-            origin = engine.metadata.topics.get(origins.get(queue.topic, ""))
+        for queue in (q for q in queues if q.waiting_ms and q.topic in held):
+            strength = held[queue.topic]
             is_young = engine.wall_ms() - queue.waiting_ms < hours * _HOUR_MS
-            if origin and (
-                origin.attributes.get(KEEP_UNREAD_FOR) == group
-                or (is_young and self._holds.may_hold(group, origin.topic_name))
-            ):
+            is_again = queue.head < self._holders.read_before(group, queue.place)
+            if strength is Strength.KEPT or (strength and is_young and not is_again):
                 continue
             await budget.pause()
             following = await engine.reader.queue(*queue.place).first_offset_from(pos)
             if await self._backlogs.first_unread(group, queue) < following:
                 found.append(Cause(topic=queue.topic, queue_ids=[queue.queue_id], detail=detail))
         return found
+
+
+def _number(removed: Sequence[range], first: int) -> int:
+    return sum(len(range(max(some.start, first), some.stop)) for some in removed)

@@ -1,0 +1,1 @@
+"""Carries out the policy: carries unread messages, and removes log files."""

@@ -1,0 +1,58 @@
+"""How fast unread messages are carried, and whether that frees anything. No I/O."""
+
+from typing import Final
+
+# Bytes per second, until so many bytes of one file have been measured.
+_ASSUMED_RATE, _MEASURED_BYTES = 50e6, 8 << 20
+_SAMPLE_MS: Final = 500
+# The time from a carried file to the space that it frees.
+_REMOVAL_S: Final = 0.5
+# A removal is futile if its copies take this share of the file.
+_FUTILE_SHARE: Final = 31 / 32
+
+
+class Progress:
+    """The recent history of one cleaner.
+
+    Attributes:
+        waste: see `Measurements`. Parcels have an overhead, and leave the ends of files empty.
+    """
+
+    def __init__(self, file_bytes: int) -> None:
+        self._file_bytes = file_bytes
+        self._carry_rate = _ASSUMED_RATE
+        self._carried_bytes = 0
+        # The rate of all other appends, and their total at the last sample, with its time.
+        self._append_rate = 0.0
+        self._sample: tuple[int, int] | None = None
+        self._futile_bytes = self.waste = 0
+
+    def growth(self, end_pos: int, now_ms: int) -> float:
+        """Return `Measurements.growth` for a log with this end."""
+        total = end_pos - self._carried_bytes
+        before, since_ms = self._sample = self._sample or (total, now_ms)
+        if now_ms - since_ms >= _SAMPLE_MS:
+            self._append_rate = max(total - before, 0) * 1000 / (now_ms - since_ms)
+            self._sample = total, now_ms
+        return self._append_rate / self._carry_rate
+
+    def send_rate(self, slack: float, moved: int) -> float:
+        """Return the bytes per second at which sends leave a part of the slack.
+
+        In the worst case, nothing is freed until all `moved` bytes are carried. The slack shrinks
+        meanwhile, and this rate with it.
+        """
+        return max(2 * slack / (_REMOVAL_S + moved / self._carry_rate), 1.0)
+
+    def carried(self, size: int, took_ms: int) -> None:
+        """Record the parcels of a file."""
+        self._carried_bytes += size
+        if size >= _MEASURED_BYTES:
+            self._carry_rate = size * 1000 / max(took_ms, 1)
+
+    def copied(self, size: int, log_bytes: int, moved: int) -> None:
+        """Record all copies out of a file; after a futile pass of the whole log, the rest waits."""
+        is_futile = size >= _FUTILE_SHARE * self._file_bytes
+        self._futile_bytes, self.waste = is_futile * (self._futile_bytes + self._file_bytes), 0
+        if self._futile_bytes > log_bytes:
+            self._futile_bytes, self.waste = 0, max(log_bytes - size - moved, 0)

@@ -1,0 +1,1 @@
+"""The room on the disks, and the decisions that follow from it."""

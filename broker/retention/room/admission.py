@@ -1,0 +1,70 @@
+"""Which appends a filling disk takes. No I/O.
+
+A full disk recovers only through appends, so it stops those first that help least. Acks, offsets,
+deletions and elections are never stopped. The *working room* is the most that must be copied before
+the oldest log file can go. Each limit is the greater one of a part of the disk and a multiple of
+that room, so the copies always fit.
+"""
+
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from .disks import Disk
+
+# The limits of `last_bytes`.
+_LAST_SHARE, _MIN_LAST_BYTES, _MAX_LAST_BYTES = 1 / 256, 16 << 10, 64 << 20
+# Files are removed when less than this multiple of the working room is free.
+CLEANING_ROOM: Final = 17 / 8
+
+
+class Append(IntEnum):
+    """What a broker appends. A disk that takes one kind also takes all lower ones."""
+
+    # Acks, offsets, deletions and elections.
+    RECOVERY = 0
+    # The copies out of the oldest file, and the pops of the consumer groups that hold it.
+    RESCUE = 1
+    # The retries and dead letters of those groups.
+    RELEASE = 2
+    # Other pops, renewals of leases, and new topics, consumer groups and claims.
+    NOTE = 3
+    # Other retries and dead letters, and deliveries of delayed and transactional messages.
+    COPY = 4
+    SEND = 5
+
+
+class Demands(NamedTuple):
+    """What the last decision of the policy asks of the disks.
+
+    Attributes:
+        work: the working room, in bytes.
+        reserved: further bytes that sends must leave.
+        is_rationed: the oldest file must go, so notes must leave room for that.
+    """
+
+    work: int = 0
+    reserved: int = 0
+    is_rationed: bool = False
+
+
+def last_bytes(size: int, file_bytes: int) -> int:
+    """Return the room for an election, the deletion of a group and the removal of a file."""
+    return min(max(int(size * _LAST_SHARE), _MIN_LAST_BYTES), file_bytes, _MAX_LAST_BYTES)
+
+
+def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]:
+    """Return the free bytes that each kind needs; the percentages are those of the defaults."""
+    limits, work, last = disk.limits, demands.work, last_bytes(disk.size, file_bytes)
+    notes = max(limits.copies + last, work * 9 / 8) if demands.is_rationed else 0
+    return {
+        Append.SEND: max(limits.full + demands.reserved, work * 11 / 8),  # 10%
+        Append.COPY: max((3 * limits.copies + limits.full) / 4, work * 10 / 8),  # 4%
+        Append.NOTE: max(notes, last / 2),  # 2%
+        Append.RELEASE: max(notes and limits.copies / 2, last / 2),  # 1%
+        Append.RESCUE: last / 2,
+    }
+
+
+def highest_taken(free: float, needed: dict[Append, float]) -> Append:
+    """Return the highest kind that a disk takes; `needed` is a result of `floors`."""
+    return next((kind for kind, floor in needed.items() if free >= floor), Append.RECOVERY)

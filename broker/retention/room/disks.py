@@ -1,0 +1,87 @@
+"""What each node of a broker group may use of its disk. No I/O.
+
+A node's *space* is its log plus its part of the free bytes. Appends and removals do not change it,
+so a report is still right when it is late.
+"""
+
+import struct
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Self
+
+from ledgermq.broker.config.fields import BrokerConfig
+
+from .limits import DiskLimits, DiskUse
+
+_REPORT: Final = struct.Struct(">6Q?Q")
+
+
+class Measured(NamedTuple):
+    """What a node has measured; a follower sends it to its leader with each heartbeat reply.
+
+    Attributes:
+        size, free, device: of the file system; see `DiskUse`.
+        begin_pos, end_pos: the bounds of the log files that take space there.
+        unfreed: the bytes that the file system still uses for removed files.
+        is_futile: further removals would free nothing either.
+        spare: the size of the spare file, which causes no removal.
+    """
+
+    size: int
+    free: int
+    device: int
+    begin_pos: int
+    end_pos: int
+    unfreed: int = 0
+    is_futile: bool = False
+    spare: int = 0
+
+    def encode(self) -> bytes:
+        """Return the bytes for a heartbeat reply."""
+        return _REPORT.pack(*self)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self | None:
+        """Return a follower's report; None: it has sent none. Later fields are ignored."""
+        return cls(*_REPORT.unpack_from(data)) if len(data) >= _REPORT.size else None
+
+
+class Disk(NamedTuple):
+    """One node's part of a disk, in bytes.
+
+    Attributes:
+        limits: its part of the disk's limits.
+        begin_pos, unfreed, is_futile: see `Measured`.
+        is_up: the node responds, so it counts in a majority.
+    """
+
+    size: int
+    space: int
+    limits: DiskLimits
+    begin_pos: int = 0
+    unfreed: int = 0
+    is_futile: bool = False
+    is_up: bool = True
+
+
+def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:
+    """Return the part of each node. Of the nodes on one disk, the first has measured it last."""
+    file_bytes, disks = config.mapped_file_size_commit_log, []
+    for own in reports:
+        sharers = [one for one in reports if one.device == own.device] if own.device else [own]
+        last, count = sharers[0], len(sharers)
+        # A log that was measured earlier has grown since, but by less than a file.
+        ends = (min(last.end_pos, one.end_pos + file_bytes) for one in sharers)
+        logs = sum(max(end - one.begin_pos, 0) for end, one in zip(ends, sharers, strict=True))
+        limits = DiskLimits.of(config, DiskUse(last.size, 0))
+        limits = DiskLimits(*(limit // count for limit in limits))
+        limits = limits._replace(forced=limits.forced - own.spare)
+        space = (last.free + logs) // count
+        disks.append(
+            Disk(last.size // count, space, limits, own.begin_pos, own.unfreed, own.is_futile)
+        )
+    return disks
+
+
+def of_majority(values: Sequence[float], quorum: int) -> float:
+    """Return the value that a majority reaches; the lowest one if fewer nodes respond."""
+    return sorted(values, reverse=True)[:quorum][-1]

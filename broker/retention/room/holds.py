@@ -1,0 +1,146 @@
+"""The unread messages as the policy sees them, and the texts of its refusals. No I/O.
+
+`unread/survey.py` finds them.
+"""
+
+import math
+from collections.abc import Collection, Mapping, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from ledgermq.remoting.names import (
+    CHECK_MAX_TIME_TOPIC,
+    DLQ_PREFIX,
+    HALF_TOPIC,
+    HOLD_UNREAD,
+    SCHEDULE_TOPIC,
+    WHEEL_TOPIC,
+)
+
+from .limits import bytes_text
+
+# Delayed messages and open transactions wait in these topics, and count as one topic: the first.
+WAITING_TOPICS: Final = (WHEEL_TOPIC, SCHEDULE_TOPIC, HALF_TOPIC)
+_NAMED_GROUPS: Final = 3
+
+
+class Strength(IntEnum):
+    """How firmly messages are held."""
+
+    # Read messages that a new consumer group or a reset asks for again: while the disk has room.
+    AGAIN = 0
+    # Dead letters, and a topic that no program has read yet: also by a node that carries.
+    UNCLAIMED = 1
+    # A consumer group's backlog: also by a node that cannot carry.
+    BACKLOG = 2
+    # What `keep.unread.for` keeps: at any age.
+    KEPT = 3
+
+
+class Hold(NamedTuple):
+    """The messages of a topic that are held with one strength.
+
+    Attributes:
+        pos: the log position of the oldest one, or of its parcel.
+        young_pos: the same, without those that may go when a disk needs room.
+        number: how many they are.
+        groups: the unread messages of each consumer group that holds some.
+    """
+
+    topic: str
+    strength: Strength
+    pos: float
+    young_pos: float
+    number: int = 1
+    groups: Mapping[str, int] = {}
+
+
+class Waiting(NamedTuple):
+    """Delayed messages and open transactions, which their services copy out of old files.
+
+    Attributes:
+        size: their bytes in the log, after such a copy.
+        deliveries: the bytes of the copies that bring them to their topics.
+    """
+
+    number: int = 0
+    size: int = 0
+    deliveries: int = 0
+
+
+class Unread(NamedTuple):
+    """The result of a survey.
+
+    Attributes:
+        sizes: by topic, the bytes of the held messages that must outlast their files.
+        firsts: by topic and queue id, the offset of the first of them.
+        unkept_pos: the messages before this position are not among them, unless parcels have them.
+        helpers: the consumer groups that hold messages before `Scope.oldest_pos`.
+    """
+
+    holds: Sequence[Hold] = ()
+    sizes: Mapping[str, int] = {}
+    firsts: Mapping[tuple[str, int], int] = {}
+    waiting: Waiting = Waiting()
+    unkept_pos: int = 0
+    helpers: Collection[str] = ()
+
+
+class Scope(NamedTuple):
+    """What a survey looks for.
+
+    Attributes:
+        unkept_pos: the archive has the local messages before this position.
+        young_pos, old_ms: messages before this position, or with a store time up to this one, may
+            go when a disk needs room.
+        oldest_pos: the end of the oldest file, if it cannot go until it is read; else 0.
+    """
+
+    unkept_pos: int = 0
+    young_pos: int = 0
+    old_ms: float = -math.inf
+    oldest_pos: int = 0
+
+
+def held_text(unread: Unread, hold: Hold, number: int) -> str:
+    """Describe so many messages of a hold."""
+    size = held_bytes(unread, hold, number)
+    return f"{number} unread messages of {hold.topic} ({bytes_text(size)})"
+
+
+def held_bytes(unread: Unread, hold: Hold, number: int) -> int:
+    """Estimate the bytes of so many messages of a hold."""
+    return unread.sizes.get(hold.topic, 0) * min(number, hold.number) // max(hold.number, 1)
+
+
+def refusal_text(unread: Unread, topic: str, cluster: str) -> str:
+    """Return who holds a topic's messages, and the ways out; the last words are a command."""
+    if topic in WAITING_TOPICS:
+        number, size, _ = unread.waiting
+        return (
+            f"the broker's disk needs room, but {number} messages ({bytes_text(size)}) are delayed"
+            " or in open transactions. Wait until they are delivered, or enlarge the disk"
+        )
+    holds = [h for h in unread.holds if h.topic == topic and h.young_pos < math.inf]
+    largest = max(holds, key=lambda hold: hold.number)
+    lags = {group: number for hold in holds for group, number in hold.groups.items()}
+    groups, held = sorted(lags, key=lambda g: -lags[g]), held_text(unread, largest, largest.number)
+    command = f"updateTopic -c {cluster} -t {topic} -a +{HOLD_UNREAD}=false"
+    if largest.groups:
+        others = ", ".join(groups[1:_NAMED_GROUPS])
+        others += f" and {len(groups) - _NAMED_GROUPS} more" * (len(groups) > _NAMED_GROUPS)
+        cause = f"consumer group {groups[0]} holds {held_text(unread, largest, lags[groups[0]])}"
+        cause, remedy = cause + (others and f"; further groups: {others}"), "Let its consumers work"
+        if len(holds) == len(groups) == 1:
+            command = f"skipAccumulatedMessage -g {groups[0]} -t {topic}"
+    elif topic.startswith(DLQ_PREFIX):
+        group = topic.removeprefix(DLQ_PREFIX)
+        cause, remedy = f"{held} are dead letters of consumer group {group}", "Replay them"
+    elif topic == CHECK_MAX_TIME_TOPIC:
+        cause, remedy = f"{held} are abandoned transactions", "Replay them"
+    else:
+        cause, remedy = f"{held} wait for the topic's first consumer", "Start one"
+    return (
+        f"the broker's disk needs room, but {cause}. {remedy}, enlarge the disk, or give these"
+        f" messages up: mqadmin {command}"
+    )

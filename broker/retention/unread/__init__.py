@@ -1,0 +1,1 @@
+"""Finds the unread messages and their holders, and reports the removal of any."""

@@ -1,0 +1,198 @@
+"""Adds up the held messages for the policy, and names the groups whose holds refuse sends.
+
+The offsets are in memory, and each queue is measured once for all its groups. No message is read.
+"""
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple
+
+from ledgermq.base import budget
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.consumers.health.backlog import Backlogs
+from ledgermq.broker.delivery.delay_rules import WaitingQueue
+from ledgermq.broker.delivery.pop.popped import PoppedMessages
+from ledgermq.broker.interfaces import not_leader
+from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.retention.parcels.format import RECORD_OVERHEAD
+from ledgermq.broker.retention.room.holds import (
+    Hold,
+    Scope,
+    Strength,
+    Unread,
+    Waiting,
+    held_bytes,
+    held_text,
+)
+from ledgermq.process.metrics import Sample
+from ledgermq.remoting.bodies.health import Cause
+
+from .holders import Holders, Part
+from .queue_sizes import QueueSizes
+
+WaitingQueues = Callable[[], Awaitable[Iterable[WaitingQueue]]]
+
+
+class _Span(NamedTuple):
+    """The messages of a queue from an offset on; `pos` is that of the oldest record or parcel."""
+
+    pos: float = math.inf
+    size: int = 0
+    number: int = 0
+
+
+class HoldSurvey:
+    """Runs at a leader, a master or a slave."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        engine: Engine,
+        popped: PoppedMessages,
+        backlogs: Backlogs,
+        holders: Holders,
+    ) -> None:
+        self._config = config
+        self._engine = engine
+        self._reader = engine.reader
+        self._popped = popped
+        self._backlogs = backlogs
+        self._holders = holders
+        self._sizes = QueueSizes()
+        self._overhead = max(engine.node.records.header_bytes, RECORD_OVERHEAD)
+
+    async def run(self, scope: Scope, waiting_queues: WaitingQueues) -> Unread:
+        """Return the held messages; see `EngineEvents.find_unread`.
+
+        Raises:
+            PeerError: this leader does not know the popped or the delayed messages.
+        """
+        self._sizes.begin_survey()
+        waiting = Waiting()
+        if not self._config.is_slave:
+            waiting = await self._waiting(await waiting_queues())
+            await self._popped.ready()
+        interruptions = self._popped.interruptions
+        await self._backlogs.prepare()
+        await self._engine.parcels.catalog.scan()
+        by_queue = defaultdict[QueueKey, list[Part]](list)
+        for group in self._backlogs.groups():
+            await budget.pause()
+            for reading in self._holders.readings(group):
+                for part in await self._holders.parts(group, reading):
+                    by_queue[part.key].append(part)
+        for part in await self._holders.unclaimed():
+            by_queue[part.key].append(part)
+        # A slave keeps only what its master has.
+        unkept_pos = max(scope.unkept_pos, self._engine.node.masters_begin_pos)
+        unread = await self._add_up(by_queue, scope._replace(unkept_pos=unkept_pos))
+        if self._popped.interruptions != interruptions:
+            raise not_leader()
+        return unread._replace(waiting=waiting)
+
+    async def _add_up(self, by_queue: dict[QueueKey, list[Part]], scope: Scope) -> Unread:
+        spans = defaultdict[tuple[str, Strength], list[tuple[_Span, _Span]]](list)
+        lags = defaultdict[tuple[str, Strength], Counter[str]](Counter)
+        sizes, firsts, helpers = Counter[str](), dict[QueueKey, int](), set[str]()
+        for key, parts in by_queue.items():
+            await budget.pause()
+            topic, end, lowest = key[0], self._reader.max_offset(*key), dict[Strength, int]()
+            for _, first, strength, group in parts:
+                lowest[strength] = min(first, lowest.get(strength, first))
+                if group:
+                    lags[topic, strength][group] += end - first
+            young, size = await self._first_young(key, scope), 0
+            # Where the messages begin that outlast their files, apart from the holder's offset.
+            starts = {Strength.AGAIN: 1 << 62, Strength.KEPT: 0}
+            for strength, first in lowest.items():
+                start = max(first, starts.get(strength, young))
+                whole = await self._span(key, first, scope)
+                firm = whole if start == first else await self._span(key, start, scope)
+                if whole.number:
+                    spans[topic, strength].append((whole, firm))
+                if firm.number:
+                    firsts[key], size = min(start, firsts.get(key, start)), max(size, firm.size)
+                if firm.pos < scope.oldest_pos:
+                    following = await self._first_behind(key, scope.oldest_pos)
+                    helpers.update(part.group for part in parts if part.first < following)
+            sizes[topic] += size
+        holds = await budget.gather(
+            Hold(
+                *name,
+                pos=min(whole.pos for whole, _ in some),
+                young_pos=min(firm.pos for _, firm in some),
+                number=sum(whole.number for whole, _ in some),
+                groups=lags[name],
+            )
+            for name, some in spans.items()
+        )
+        return Unread(holds, +sizes, firsts, Waiting(), scope.unkept_pos, helpers)
+
+    async def _first_young(self, key: QueueKey, scope: Scope) -> int:
+        for piece in self._engine.parcels.carried(key):
+            if piece.run.last_ms > scope.old_ms:
+                return piece.start
+        return await self._sizes.offset_from(self._reader.queue(*key), scope.young_pos)
+
+    async def _first_behind(self, key: QueueKey, pos: int) -> int:
+        """Return the offset after the last message of a queue that is stored before a position."""
+        queue = self._reader.queue(*key)
+        if (offset := await self._sizes.offset_from(queue, pos)) > queue.min_offset:
+            return offset
+        return max((p.stop for p in self._engine.parcels.carried(key) if p.pos < pos), default=0)
+
+    async def _span(self, key: QueueKey, first: int, scope: Scope) -> _Span:
+        queue, pos, size, number = self._reader.queue(*key), math.inf, 0, 0
+        if first < queue.min_offset:
+            from_pos = self._engine.node.masters_begin_pos
+            for piece in (p for p in self._engine.parcels.carried(key, first) if p.pos >= from_pos):
+                pos, number = min(pos, piece.parcel.pos), number + piece.stop - piece.start
+                size += piece.size
+        first = max(first, await self._sizes.offset_from(queue, scope.unkept_pos))
+        if (count := queue.max_offset - first) > 0:
+            pos, number = min(pos, await self._sizes.position(queue, first)), number + count
+            size += await self._sizes.record_bytes(queue, first) + count * self._overhead
+        return _Span(pos, size, number)
+
+    async def _waiting(self, queues: Iterable[WaitingQueue]) -> Waiting:
+        number = size = deliveries = 0
+        for key, first, copies in queues:
+            span = await self._span(key, first, Scope())
+            number, size = number + span.number, size + span.size
+            deliveries += span.size * copies
+            await budget.pause()
+        return Waiting(number, size, deliveries)
+
+    # --- reports ------------------------------------------------------------------------------
+
+    def causes(self, group: str) -> list[Cause]:
+        """Return a cause for each topic in which a group's hold refuses sends, or will soon."""
+        gauge = self._engine.gauge
+        return [
+            Cause(
+                topic=hold.topic,
+                detail=f"it holds {held_text(gauge.unread, hold, hold.groups[group])} on"
+                f" {self._config.broker_name}, whose leader's disk is {gauge.use.ratio:.0%} full"
+                + "; sends are refused"
+                * (hold.topic in gauge.closed),
+            )
+            for hold in gauge.action.warnings
+            if _is_named(hold, group)
+        ]
+
+    def samples(self) -> list[Sample]:
+        """Return the bytes of those holds, for Prometheus."""
+        gauge = self._engine.gauge
+        return [
+            ({"consumer_group": group, "topic": hold.topic}, held_bytes(gauge.unread, hold, number))
+            for hold in gauge.action.warnings
+            for group, number in hold.groups.items()
+            if _is_named(hold, group)
+        ]
+
+
+def _is_named(hold: Hold, group: str) -> bool:
+    """A group that keeps up is no cause beside one that is far behind."""
+    return hold.groups.get(group, 0) > hold.number / 4
