@@ -57,7 +57,9 @@ def disk_at(used_ratio: float, size: int = 1_000_000_000) -> list[DiskUse]:
 
 def disk_percents(log_server: LogServer) -> tuple[int, ...]:
     """How full the fullest disk of a group is, and the fullest one that a majority needs."""
-    return tuple(report.percent for report in log_server.core.disk_reports)
+    core = log_server.core
+    heard = sorted([core._s.disk.report, *core.follower_disks.values()])
+    return heard[-1].percent, heard[: core._s.config.quorum][-1].percent
 
 
 class PowerCut(BaseException):
