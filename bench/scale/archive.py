@@ -34,7 +34,7 @@ class _ShortHours(InstalledLauncher):
 
     def argv(self, node: Node) -> list[str]:
         python, _, module, *options = super().argv(node)
-        patch = "import ledgermq.broker.log.retention_rules as r; r._HOUR_MS = 200"
+        patch = "import ledgermq.broker.retention.cleaning.age_clock as r; r._HOUR_MS = 200"
         run = f"import runpy; runpy.run_module({module!r}, run_name='__main__')"
         return [python, "-c", f"{patch}; {run}", *options]
 

@@ -57,9 +57,7 @@ class FakeLog:
         self.next_offsets: dict[tuple[str, int], int] = {}
         self.in_cache = True
         self.saves = 0
-        # How full the disks are: the own one, the fullest of the others, and one that is needed.
         self.measured = DiskMeasured(DiskReport())
-        self.others_percent = self.needed_percent = 0
 
     # --- writing ------------------------------------------------------------------------------
 
@@ -194,13 +192,8 @@ class FakeLog:
                 firsts.setdefault(pos - pos % SEGMENT_BYTES, index)
         return sorted(firsts.items())
 
-    def report_disk(self, measured: DiskMeasured) -> None:
+    def report_disk(self, measured: DiskMeasured, _details: bytes) -> None:
         self.measured = measured
-
-    @property
-    def disk_reports(self) -> tuple[DiskReport, DiskReport]:
-        fullest = max(self.measured.report, DiskReport.of(self.others_percent))
-        return fullest, DiskReport.of(self.needed_percent)
 
     async def save_snapshot(self, snapshot: Snapshot) -> None:
         await asyncio.sleep(0)
