@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ledgermq.broker.state.hidden_rows import QUEUE_IDS
+from ledgermq.broker.retention.room.holds import WAITING_TOPICS
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_record, peek_record
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS
@@ -52,8 +52,6 @@ class Deliveries:
         self._group = group
         self._truth = group.truth
         self._sent: dict[bytes, Sent] = {}
-        # The subscriptions that have lost messages for their age; they may then hold nothing.
-        self._yielded: set[Subscription] = set()
 
     def add(self, sent: Sent) -> None:
         """Record a message before it is sent."""
@@ -78,7 +76,7 @@ class Deliveries:
                 return
             other = self._sent[earlier.body]
             # A forwarded send may be stored twice, and the earlier copy may be gone.
-            if earlier.index >= self._truth.metadata.log_begin or sent.to.kept:
+            if self._truth.is_stored(earlier):
                 is_skipped = self._is_missing(other)
                 require(not is_skipped, "pops_keep_order", f"{sent} overtakes {other}")
 
@@ -107,24 +105,17 @@ class Deliveries:
             )
 
     def _check_holds(self, leader: "Member", index: int) -> None:
-        """Check that no known consumer group loses a message, unless its oldest one is too old."""
-        metadata, config = self._truth.metadata, leader.config
-        lost: dict[Subscription, list[tuple[int, Sent]]] = {}
-        for sent in self.missing():
-            newest = self._truth.by_body[sent.body][-1]
-            if newest.index < index and newest.topic.endswith(sent.to.topic) and not sent.to.kept:
-                age_ms = leader.machine.right_ms - peek_record(newest.record).store_timestamp_ms
-                lost.setdefault(sent.to, []).append((age_ms, sent))
-        may_need_room = any(member.was_short_of_room for member in self._group.all)
+        """Check that each unread message before `index` has a later copy, unless it is too old."""
+        config, truth = leader.config, self._truth
+        may_need_room = any(member.was_short_of_room for member in self._group.members.values())
         hours = config.file_reserved_hours if may_need_room else 24 * config.unread_reserved_days
-        for to, found in lost.items():
-            age_ms, sent = max(found, key=lambda one: one[0])
-            rows = metadata.offsets.get(to.group, {}).get(to.topic, {})
-            is_known = to.group in metadata.groups and any(row in QUEUE_IDS for row in rows)
-            if age_ms + _DRIFT_MS > hours * HOUR_MS or not is_known:
-                self._yielded.add(to)
-            what = f"{leader.name} removes the unread {sent} after {age_ms} ms"
-            require(to in self._yielded, "unread_messages_stay", what)
+        for sent in self.missing():
+            newest = truth.by_body[sent.body][-1]
+            if truth.last_index(newest) < index and newest.topic not in WAITING_TOPICS:
+                age_ms = leader.machine.right_ms - peek_record(newest.record).store_timestamp_ms
+                is_old = age_ms + _DRIFT_MS > hours * HOUR_MS and not sent.to.kept
+                what = f"{leader.name} removes the unread {sent} after {age_ms} ms"
+                require(is_old, "unread_messages_stay", f"{what}, at {newest[:4]}")
 
     def missing(self) -> list[Sent]:
         """Return the messages that consumers must still receive."""
@@ -152,8 +143,7 @@ class Deliveries:
         """Return whether a message is owed, not consumed, and has not expired legitimately."""
         if not sent.owed or sent.consumed or not sent.to.group:
             return False
-        newest = self._truth.by_body[sent.body][-1]
-        if newest.index >= self._truth.metadata.log_begin:
+        if self._truth.is_stored(self._truth.by_body[sent.body][-1]):
             return True
         # Delayed and half messages never expire; others do unless their topic keeps them.
         return sent.to.kept or not self._in_topic(sent)

@@ -11,8 +11,8 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.archive.format import Directory
 from ledgermq.broker.archive.names import Kind, Name
 from ledgermq.broker.group.archiving import sweeper
-from ledgermq.broker.log import retention_rules
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.retention.cleaning import age_clock
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.archive import TopicExpire
@@ -52,7 +52,7 @@ class Expiry:
         self._metadata = Metadata()
         self._next_index = 0
         if group.settings.expiry:
-            for module in (retention_rules, sweeper):
+            for module in (age_clock, sweeper):
                 patches.enter_context(patch.object(module, "_HOUR_MS", HOUR_MS))
 
     def start(self) -> None:

@@ -15,9 +15,9 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.group import keeper
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.layout.store import LayoutStore
-from ledgermq.broker.log import retention_rules
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.queues import queue_table
+from ledgermq.broker.retention.cleaning import age_clock
 from ledgermq.broker.state.parts.base import Change, ChangeKind
 from ledgermq.dledger.errors import FencedError
 from ledgermq.dledger.ids import NodeId, Standing
@@ -79,7 +79,7 @@ class Group:
         self.operations: Counter[str] = Counter()
         self.not_reopened: set[bytes] = set()
         self.looks: Counter[str] = Counter()
-        self.truth = Truth(self._on_topic)
+        self.truth = Truth(self._on_topic, self._on_parcel)
         self.archive = archive.SimArchive(self, patches) if settings.archive else None
         # The stores of the nodes at which a layout was changed.
         self.layouts: dict[BrokerNode, LayoutStore] = {}
@@ -319,7 +319,7 @@ class Group:
 
     def keep_files(self) -> None:
         """Let no more log files or messages expire, so that all nodes reach the same state."""
-        self._patches.enter_context(patch.object(retention_rules, "_HOUR_MS", 3_600_000))
+        self._patches.enter_context(patch.object(age_clock, "_HOUR_MS", 3_600_000))
 
     def start_later(self, member: Member, span_us: tuple[int, int]) -> None:
         """Start a node after a random time from this span."""
@@ -327,6 +327,10 @@ class Group:
 
     def _on_topic(self, kind: ChangeKind, name: str, written: Written) -> None:
         self.observer.on_topic(kind, name, written)
+
+    def _on_parcel(self, is_repeated: bool) -> None:
+        self.marks[Mark.CARRIED] += 1
+        self.marks[Mark.CARRIED_AGAIN] += is_repeated
 
     def elected(self) -> int:
         """Return how often the leader changed."""

@@ -90,6 +90,6 @@ class Locker:
     def _note_full_disks(self) -> None:
         self._was_full |= any(
             member.machine.disk.room is not None
-            or (member.replica and member.replica.gauge.is_full)
+            or (member.replica and member.replica.gauge.refusal())
             for member in self._group.all
         )

@@ -24,6 +24,8 @@ class Mark(Enum):
     INTRUDER_REFUSED = "a send with a wrong password or without the right"
     PULLED = "a pull that returns messages"
     FILES_EXPIRE = "log files removed under clients"
+    CARRIED = "unread messages carried out of an old file"
+    CARRIED_AGAIN = "a carried message that is carried again"
     STAGED_POP = "a held pop that takes messages before their commit"
     STAGED_KEY = "a key that is leased in the commit of its send"
     POPPED_AGAIN = "a message popped from a retry topic"

@@ -66,7 +66,7 @@ class Switcher:
 
     def _missing(self) -> list[bytes]:
         truth = self._group.truth
-        return [b for b in self._owed if truth.by_body[b][-1].index >= truth.metadata.log_begin]
+        return [b for b in self._owed if truth.is_stored(truth.by_body[b][-1])]
 
     def _check_offsets(self) -> None:
         """The offset of pulls passes a retry only after its delivery, or its copy."""

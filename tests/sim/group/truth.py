@@ -8,6 +8,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ledgermq.broker.retention.parcels.format import unpack
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, binds_stores, decode_op
 from ledgermq.broker.state.parts.base import ChangeKind
@@ -15,8 +16,14 @@ from ledgermq.dledger.ids import NONE
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import RecordPeek, peek_record
 from ledgermq.remoting.message.types import SysFlag
-from ledgermq.remoting.names import INTERNAL_TOPIC, OP_HALF_TOPIC, POP_TOPIC, RECALL_TOPIC
-from tests.sim.invariants import ViolationError
+from ledgermq.remoting.names import (
+    INTERNAL_TOPIC,
+    OP_HALF_TOPIC,
+    PARCEL_TOPIC,
+    POP_TOPIC,
+    RECALL_TOPIC,
+)
+from tests.sim.invariants import ViolationError, require
 
 from .knowledge import Written
 
@@ -56,8 +63,17 @@ class Truth:
         sent: bodies that clients have sent.
     """
 
-    def __init__(self, on_topic: Callable[[ChangeKind, str, Written], None]) -> None:
-        """`on_topic` is called when a topic is created or deleted."""
+    def __init__(
+        self,
+        on_topic: Callable[[ChangeKind, str, Written], None],
+        on_parcel: Callable[[bool], None],
+    ) -> None:
+        """Start with an empty log.
+
+        Args:
+            on_topic: is called when a topic is created or deleted.
+            on_parcel: is called for each parcel, with whether an earlier one had a message of it.
+        """
         self.entries: list[Written] = []
         self.terms: list[int] = []
         # Called after `cut`.
@@ -66,7 +82,9 @@ class Truth:
         self.by_body: dict[bytes, list[Place]] = {}
         self.sent: set[bytes] = set()
         self.metadata = Metadata()
-        self._on_topic = on_topic
+        self._on_topic, self._on_parcel = on_topic, on_parcel
+        # The index of a message -> that of the newest parcel that has it.
+        self._carried: dict[int, int] = {}
         self._queues: dict[Incarnation, dict[int, list[Place]]] = {}
         self._versions: dict[int, Versions] = {}
         self._fingerprints: dict[int, str] = {}
@@ -117,10 +135,24 @@ class Truth:
         self.by_offset[offset] = place
         if topic == INTERNAL_TOPIC:
             self._apply_change(written, body)
+        elif topic == PARCEL_TOPIC:
+            self._apply_parcel(written.index, body)
         elif body in self.sent:
             self.by_body.setdefault(body, []).append(place)
         elif topic not in _NOTE_TOPICS:
             raise ViolationError("bodies_were_sent", f"entry {written.index} holds an unknown body")
+
+    def _apply_parcel(self, index: int, body: bytes) -> None:
+        """Check that a parcel has committed records of present topics, each at its offset."""
+        is_repeated = False
+        for run, records in unpack(body):
+            queue = self.queue(run.topic, self.metadata.creation_index(run.topic), run.queue_id)
+            places = queue[run.first : run.first + run.number]
+            is_true = [place.record for place in places] == records
+            require(is_true, "parcels_are_true", f"entry {index} has other records in {run}")
+            is_repeated |= any(place.index in self._carried for place in places)
+            self._carried.update((place.index, index) for place in places)
+        self._on_parcel(is_repeated)
 
     def _apply_change(self, written: Written, body: bytes) -> None:
         change = self.metadata.apply(written.index, written.term, body)
@@ -143,6 +175,7 @@ class Truth:
         self.by_body.clear()
         self._queues.clear()
         self._changes.clear()
+        self._carried.clear()
         self.metadata = Metadata()
         self.entries, self.terms = [], []
         for written, term in zip(kept, terms, strict=True):
@@ -151,6 +184,14 @@ class Truth:
             forget()
 
     # --- asking -------------------------------------------------------------------------------
+
+    def last_index(self, place: Place) -> int:
+        """Return the index of the newest entry that has a message: its own, or a parcel."""
+        return self._carried.get(place.index, place.index)
+
+    def is_stored(self, place: Place) -> bool:
+        """Return whether the log still has a message."""
+        return self.last_index(place) >= self.metadata.log_begin
 
     def queue(self, topic: str, created: int, queue_id: int) -> list[Place]:
         """Return the messages of a queue, by queue offset."""
