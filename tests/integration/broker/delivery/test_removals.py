@@ -2,17 +2,15 @@
 
 import asyncio
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec import structs
 
 from ledgermq.base import budget
-from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import delayed, recalls
-from ledgermq.broker.delivery.removals import Removals
-from ledgermq.broker.retention.room.admission import Waiting
+from ledgermq.broker.delivery.internal_queues import NotStoredError
+from tests.integration.broker.retention.removals import FILE_BYTES, NOT_HELD, SETTINGS, ask, leader_of, limit_disk, set_disk
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
@@ -25,76 +23,58 @@ from .test_delivery import delays, now_ms, recall
 from .test_transactions import COMMIT, producing
 from .test_unread import KEEP, create
 
-FILE_BYTES = 64 << 10
-SETTINGS = {
-    "mapped_file_size_commit_log": FILE_BYTES,
-    "clean_resource_interval_ms": 20,
-    "delete_commit_log_files_interval_ms": 1,
-    "flush_interval_consume_queue_ms": 20,
-    "flush_consume_queue_thorough_interval_ms": 20,
-}
-
-
-def set_disk(app: BrokerApp, used_ratio: float) -> None:
-    app.engine.gauge._read = lambda: disk_at(used_ratio)
-    app.engine.gauge.measure()
-
 
 @pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
 @pytest.mark.thorough
-async def test_copies_never_take_the_room_of_more_than_one_file(tmp_path: Path, kind: Any) -> None:
-    """The backlog takes 12 files and 88 % of the disk, so its removal is forced."""
+async def test_copies_of_a_dense_backlog_never_fill_the_disk(tmp_path: Path, kind: Any) -> None:
+    """The backlog takes 12 files, and the log 88 % of the disk, so its removal is forced."""
     async with kind(tmp_path, **SETTINGS) as broker:
-        app = await broker.leader() if kind is Brokers else broker.app
+        app = await leader_of(broker)
         await create(broker, app, "T", KEEP)
+        await create(broker, app, "Other", NOT_HELD)
         bodies = [b"%d" % n + bytes(15_000) for n in range(48)]
         for body in bodies:
             await broker.send("T", body)
-        engine, sizes = app.engine, []
-        backlog = engine.end_pos
-
-        def used_ratio() -> float:
-            sizes.append(engine.end_pos - engine.begin_pos)
-            return 0.88 * sizes[-1] / backlog
-
-        engine.gauge._read = lambda: disk_at(used_ratio())
-        await until(lambda: engine.begin_pos >= 2 * FILE_BYTES, what="two removals")
-        set_disk(app, 0.1)
-        assert backlog < max(sizes) < backlog + 1.5 * FILE_BYTES
-        await until(lambda: not app.delivery.popped._moving, what="the end of the copying")
-        assert {m.body for m in await pop_all(broker, app)} == set(bodies)
+        for _ in range(44):
+            await broker.send("Other", bytes(15_000))
+        gauge, sizes = app.engine.gauge, []
+        log_bytes = gauge.log_bytes
+        gauge.listeners.append(lambda: sizes.append(gauge.log_bytes))
+        limit_disk(app, 26)
+        await until(lambda: app.engine.begin_pos > 12 * FILE_BYTES, what="the removals")
+        assert log_bytes < max(sizes) < 26 * FILE_BYTES
+        assert [m.body for m in await pop_all(broker, app)] == bodies
 
 
 @pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
 async def test_file_stays_on_a_full_disk_until_consumers_have_read_it(
     tmp_path: Path, kind: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
+    """Other files have taken the room for the copy."""
     async with kind(tmp_path, **SETTINGS) as broker:
-        app = await broker.leader() if kind is Brokers else broker.app
+        app = await leader_of(broker)
         await create(broker, app, "T", KEEP)
-        await broker.create_topic("Other")
-        task = bytes(FILE_BYTES // 8)
+        await create(broker, app, "Other", NOT_HELD)
+        task = bytes(FILE_BYTES // 2)
         await broker.send("T", task)
         for _ in range(3):
             await broker.send("Other", bytes(40_000))
-        set_disk(app, 0.99)
-        await until(lambda: "has less than 19.1 MiB free" in caplog.text, what="the warning")
+        set_disk(app, 0.99995)
+        await until(lambda: "its unread messages need 33." in caplog.text, what="the warning")
         assert app.engine.begin_pos == 0
-
-        async def ask(command: Any) -> Any:
-            return await broker.client.request(app.config.address, command, 60_000)
-
-        assert (await ask(send_request("T"))).code == 14
-        popped = await ask(pop_request())
+        await ask(broker, send_request("T"), 14)
+        await until(lambda: not app.engine.gauge.pop_refusal("CG"), what="room for its pops")
+        await ask(broker, pop_request(consumerGroup="other"), 14)
+        popped = await ask(broker, pop_request())
         (message,) = decode_records(popped.body)
-        assert not await app.delivery.store_again(FILE_BYTES)  # it is not acknowledged
-        assert (message.body, (await ask(ack_request(popped, message))).code) == (task, 0)
+        assert message.body == task
+        await ask(broker, ack_request(popped, message))
         await until(lambda: app.engine.begin_pos > 0, what="the removal")
 
 
 async def let_wait(broker: StandaloneBroker, producer: Any, waits_as: str, body: bytes) -> Any:
     """Store a message that its log file must keep; return it if it is a half message."""
-    await create(broker, broker.app, "T", KEEP if waits_as == "unread" else "")
+    await create(broker, broker.app, "T", "")
     if waits_as == "half":
         return await producer.half(broker.app, body, UNIQ_KEY="k")
     await broker.send("T", body, properties="DELAY\x0118\x02" if waits_as == "delayed" else "")
@@ -103,7 +83,7 @@ async def let_wait(broker: StandaloneBroker, producer: Any, waits_as: str, body:
     return None
 
 
-@pytest.mark.parametrize("waits_as", ["delayed", "half", "popped", "unread"])
+@pytest.mark.parametrize("waits_as", ["delayed", "half", "popped"])
 async def test_one_small_waiting_message_does_not_keep_the_disk_full(
     tmp_path: Path, waits_as: str
 ) -> None:
@@ -126,10 +106,11 @@ async def test_waiting_messages_are_copied_into_the_reserve_of_the_disk(
         )
         app = await broker.restart()
         end_pos = app.engine.end_pos
-        set_disk(app, 0.99)
-        assert not await app.delivery.store_again(end_pos)
+        set_disk(app, 0.99999)
+        with pytest.raises(NotStoredError):
+            await app.delivery.store_again(end_pos)
         assert app.engine.end_pos == end_pos
-        set_disk(app, 0.95)
+        set_disk(app, 0.99)
         assert await app.delivery.store_again(end_pos)
         assert app.engine.end_pos > end_pos
         if waits_as == "half":
@@ -197,24 +178,14 @@ async def test_other_tasks_run_while_many_kept_queues_are_searched(
         known["T"] = structs.replace(known["T"], read_queue_nums=1000)
         await broker.app.delivery.popped.ready()
         monkeypatch.setattr(budget, "_ITERATION_MS", 0)  # a fast machine needs few slices
-        search = asyncio.create_task(broker.app.delivery._unread.store_again(0))
+        search = asyncio.create_task(broker.app.delivery._kept_offsets())
         for _ in range(3):
             await asyncio.sleep(0)
         assert not search.done()
         assert await search
 
 
-async def test_copying_pauses_when_the_whole_log_is_needed() -> None:
-    log: Any = SimpleNamespace(gauge=SimpleNamespace(waiting=Waiting()), begin_pos=0, end_pos=500)
 
-    async def copy_a_file(_pos: int) -> bool:
-        log.end_pos += 100
-        return True
-
-    removals = Removals(log, 100, copy_a_file)
-    while log.begin_pos < 2000 and await removals.prepare(log.begin_pos + 100):
-        log.begin_pos += 100
-    assert log.begin_pos == 600
 
 
 async def test_largest_message_can_be_delivered_again(tmp_path: Path) -> None:

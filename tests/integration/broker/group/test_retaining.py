@@ -66,7 +66,7 @@ async def test_a_node_tells_the_group_how_full_its_disk_is(
         gauge = leader.replica._retention.gauge
         await until(lambda: gauge.use.ratio == 0.2, what="a look at the leader's own disk")
         await until(lambda: disk_percents(leader.log)[0] == 86, what="the follower's disk")
-        assert (gauge.use.ratio, gauge.is_full) == (0.2, False)
+        assert (gauge.use.ratio, gauge.refusal()) == (0.2, None)
 
 
 async def test_doctor_names_a_failed_append_until_a_new_file_works(
@@ -104,7 +104,7 @@ async def test_a_leader_whose_disk_alone_needs_room_hands_over(
         if is_held:
             await old.node.create_group(SubscriptionGroupConfig(group_name="mail"))
             await old.node.put_offsets({("mail", "T", 0): 0})
-        monkeypatch.setattr(old.engine.gauge, "_read", partial(disk_at, 0.87))
+        monkeypatch.setattr(old.engine.gauge, "_read", partial(disk_at, 0.89))
         new = await group.leader(other_than=old)
-        await until(lambda: disk_percents(new.log) == (87, 20))
+        await until(lambda: disk_percents(new.log) == (89, 20))
         assert (await group.send("T"), new.metadata.log_begin) == (3, 0)

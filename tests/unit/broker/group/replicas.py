@@ -56,7 +56,7 @@ class FakeLog:
         self.term = 1
         self.next_offsets: dict[tuple[str, int], int] = {}
         self.in_cache = True
-        self.saves = 0
+        self.saves = self.emptying = 0
         self.measured = DiskMeasured(DiskReport())
 
     # --- writing ------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""The limits of a disk, its gauge, and the pace of forced removals."""
+"""The limits of a disk, its gauge, and the appends that it takes."""
 
 import shutil
 from pathlib import Path
@@ -7,10 +7,12 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.log.forced_removal import Excess, ForcedRemoval
-from ledgermq.broker.retention.room.admission import Append, Waiting
+from ledgermq.broker.retention.room.admission import Append, Demands
+from ledgermq.broker.retention.room.disks import Measured, divide
+from ledgermq.broker.retention.room.holds import Hold, Strength, Unread
+from ledgermq.broker.retention.room.policy import Action
 from ledgermq.broker.retention.room.gauge import DiskGauge, read_disks
-from ledgermq.broker.retention.room.limits import DiskLimits, DiskUse, report_of, reported_excess
+from ledgermq.broker.retention.room.limits import DiskLimits, DiskUse, report_of
 from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
 from tests.support.disks import disk_at
 
@@ -65,13 +67,7 @@ def test_percentages_apply_without_the_key_and_if_they_are_set(keys):
     assert ("remove the percentages" in refusal) == bool(keys)
 
 
-@pytest.mark.parametrize("keys", [{}, LOCAL])
-@pytest.mark.parametrize("free_gib", [0, 3.9, 4.9, 30, 49, 60, 74.9, 75, 200])
-def test_a_report_never_overstates_the_excess_of_a_follower(keys, free_gib):
-    config, use = BrokerConfig(**keys), disk(500, free_gib)
-    found = reported_excess(config, report(config, use), use.used)
-    excess = gauge_of(lambda: [use], **keys).excess
-    assert bool(excess) <= found <= excess
+
 
 
 def test_writes_are_refused_above_a_level_and_taken_again_below(caplog):
@@ -84,7 +80,7 @@ def test_writes_are_refused_above_a_level_and_taken_again_below(caplog):
 def test_failed_measurement_keeps_last_value():
     gauge = gauge_of(Mock(side_effect=[disk_at(0.95), OSError("no answer")]))
     gauge.measure()
-    assert (gauge.use.ratio, gauge.is_full) == (0.95, True)
+    assert (gauge.use.ratio, gauge.takes(Append.SEND)) == (0.95, False)
 
 
 def test_disk_use_is_that_of_the_fullest_disk_and_includes_roots_reserve(tmp_path, monkeypatch):
@@ -94,52 +90,53 @@ def test_disk_use_is_that_of_the_fullest_disk_and_includes_roots_reserve(tmp_pat
     a, b, c = (tmp_path / name for name in usage)
     for folder in a, b, c:
         folder.mkdir()
-    assert gauge_of(lambda: read_disks(a, b, c)).use.ratio == 0.9
-    assert gauge_of(lambda: read_disks(c)).state == "fine"
+    assert gauge_of(lambda: read_disks("", a, b, c)).use.ratio == 0.9
+    assert gauge_of(lambda: read_disks("", c)).state == "fine"
     # Queues have no folder before the first message.
-    assert gauge_of(lambda: read_disks(b, a / "consumequeue" / "T")).use.ratio == 0.9
+    assert gauge_of(lambda: read_disks("", b, a / "consumequeue" / "T")).use.ratio == 0.9
 
 
 @pytest.mark.parametrize(
-    ("now", "waited_ms", "is_pending", "needed"),
+    ("demands", "lowest_free_gib"),
     [
-        pytest.param(Excess(30, 30, 0), 9000, False, 0, id="space is freed late"),
-        pytest.param(Excess(30, 0, 0), 10_000, False, 30, id="another program has taken it"),
-        pytest.param(Excess(0, 30, 0), 29_000, False, 0, id="an old report"),
-        pytest.param(Excess(0, 30, 0), 30_000, False, 30, id="a new report"),
-        pytest.param(Excess(20, 0, 0), 500, False, 0, id="other nodes on the disk are slower"),
-        pytest.param(Excess(20, 0, 0), 1000, False, 20, id="the measurement has fallen"),
-        pytest.param(Excess(30, 30, 0), 99_000, True, 0, id="the removal takes long"),
-        pytest.param(Excess(120, 0, 90), 0, True, 20, id="a fast writer"),
+        pytest.param(Demands(), (10, 4, 1 / 32, 1 / 32), id="nothing waits for room"),
+        pytest.param(Demands(GIB, 0, True), (10, 4, 2 + 1 / 16, 1), id="the oldest file must go"),
+        pytest.param(Demands(8 * GIB, 0, True), (11, 10, 9, 1), id="a large working room"),
+        pytest.param(Demands(0, 20 * GIB), (30, 4, 1 / 32, 1 / 32), id="room for a drain"),
     ],
 )
-def test_a_measurement_counts_once_it_reflects_the_last_removal(now, waited_ms, is_pending, needed):
-    forced = ForcedRemoval()
-    forced.removed(Excess(30, 30, 0), 30 - 100, 0)
-    assert forced.needed_bytes(now, waited_ms, is_pending=is_pending) == needed
+def test_a_filling_disk_stops_the_appends_first_that_help_least(demands, lowest_free_gib):
+    def takes(kind, free_gib):
+        gauge = gauge_of(lambda: [disk(100, free_gib)])
+        gauge.follow(Action(demands=demands), Unread())
+        return gauge.refusal(kind) is None
+
+    kinds = Append.SEND, Append.COPY, Append.NOTE, Append.RELEASE, Append.RESCUE
+    for kind, free_gib in zip(kinds, (*lowest_free_gib, 1 / 32), strict=True):
+        assert (takes(kind, free_gib), takes(kind, free_gib - 0.001)) == (True, False), kind
+    assert takes(Append.RECOVERY, 0)
 
 
-@pytest.mark.parametrize(
-    ("waiting", "free_gib", "forcibly", "takes_sends", "takes_copies"),
-    [
-        pytest.param(Waiting(5_000_000, 5 * GIB), 2.5, True, True, True, id="among other records"),
-        pytest.param(Waiting(1000, 14 * GIB), 6, True, True, True, id="below the limit"),
-        pytest.param(Waiting(1000, 15 * GIB), 5, True, False, True, id="most of the log"),
-        pytest.param(Waiting(16 << 20, 4 * GIB), 16, True, False, True, id="many notes"),
-        pytest.param(Waiting(9 << 20, 9 * GIB, GIB), 2.5, True, False, False, id="longer copies"),
-        pytest.param(Waiting(9 << 20, 9 * GIB), 10, False, False, True, id="no file may go"),
-    ],
-)
-def test_waiting_messages_reserve_room_and_cause_no_removal(
-    waiting, free_gib, forcibly, takes_sends, takes_copies
-):
-    gauge = gauge_of(
-        lambda: [disk(20, free_gib)], 20 - free_gib, clean_file_forcibly_enable=forcibly
-    )
-    excess = gauge.excess
-    gauge.reserve_for(waiting)
-    assert (not gauge.refusal(), not gauge.refusal(Append.COPY)) == (takes_sends, takes_copies)
-    assert (gauge.excess, gauge.is_full) == (excess, False)
+def test_the_groups_that_hold_the_oldest_file_get_the_last_room():
+    gauge = gauge_of(lambda: [disk(100, 1.5)])
+    gauge.follow(Action(demands=Demands(0, 0, True)), Unread(helpers={"mail"}))
+    assert (gauge.pop_refusal("mail"), gauge.retry_refusal("mail", "%RETRY%mail")) == (None, None)
+    assert "98.5% full" in gauge.pop_refusal("other")
+    assert "98.5% full" in gauge.retry_refusal("other")
+
+
+def test_a_closed_topic_refuses_only_what_makes_it_grow():
+    gauge, hold = gauge_of(lambda: [disk(100, 30)]), Hold("%DLQ%mail", Strength.UNCLAIMED, 0, 0)
+    gauge.follow(Action(closed=frozenset([hold.topic])), Unread([hold]))
+    assert "dead letters of consumer group mail" in gauge.retry_refusal("mail", hold.topic)
+    assert not (gauge.refusal() or gauge.topic_refusal("Orders") or gauge.retry_refusal("mail"))
+
+
+@pytest.mark.parametrize(("device", "space_gib"), [(7, 30), (0, 70)])
+def test_nodes_on_one_disk_divide_its_free_space(device, space_gib):
+    report = Measured(100 * GIB, 60 * GIB, device, 5 * GIB, 15 * GIB)
+    assert Measured.decode(report.encode() + b"a later field") == report
+    assert [d.space for d in divide(BrokerConfig(), [report] * 3)] == [space_gib * GIB] * 3
 
 
 def test_removal_that_only_refills_the_reserve_of_root_is_not_futile(
@@ -148,7 +145,7 @@ def test_removal_that_only_refills_the_reserve_of_root_is_not_futile(
     # Root has filled the whole disk, so the first removals leave nothing free for other users.
     usage = shutil._ntuple_diskusage(1000 << 20, 1000 << 20, 0)
     monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
-    gauge = gauge_of(lambda: read_disks(tmp_path))
+    gauge = gauge_of(lambda: read_disks("", tmp_path))
     with gauge.freeing(10 << 20):
         usage = usage._replace(used=990 << 20)
     gauge.measure()

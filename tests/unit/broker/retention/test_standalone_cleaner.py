@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from ledgermq.broker.config.load import BrokerConfig
-from ledgermq.broker.log.retention_rules import REQUESTED_CHECKS
-from ledgermq.broker.standalone.retention import ReadsUnderWay, Retention
+from ledgermq.broker.retention.cleaning.cleaner import REQUESTED_CHECKS
+from ledgermq.broker.retention.cleaning.standalone import ReadsUnderWay, StandaloneCleaner
 from ledgermq.dledger.errors import StorageError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments
@@ -41,13 +41,13 @@ class Log:
         self.reads = ReadsUnderWay(SIZE)
         # How much a removed file empties the disk.
         self.share = 0.0
-        self.disk_bytes = disk_at(0)[0].size
-        self.retention = Retention(
+        self.disk_bytes = 100 * SIZE
+        self.retention = StandaloneCleaner(
             self,
-            BrokerConfig(store_path_root_dir=folder, **config),
+            BrokerConfig(store_path_root_dir=folder, mapped_file_size_commit_log=SIZE, **config),
             Host(wall_ms=lambda: self.now_ms, mono_ms=lambda: self.mono_ms),
             read_disks=lambda: disk_at(self.used_ratio, self.disk_bytes),
-            log_bounds=lambda: (0, self.dispatched),
+            log_bounds=lambda: (min(self.segments.bases, default=0), self.dispatched),
             save_soon=lambda: None,
             dispatched=lambda: self.dispatched,
             on_begin_moved=self._moved,
@@ -119,7 +119,8 @@ async def test_one_check_removes_limited_number_of_files(
 
 async def test_forced_removal_stops_once_there_is_room(tmp_path: Path) -> None:
     log = Log(tmp_path, [1.0] * 8)
-    log.hour, log.used_ratio, log.share = 5, 0.88, 0.02
+    # The spare file takes a hundredth of the disk, and causes no removal.
+    log.hour, log.used_ratio, log.share = 5, 0.88, 0.01
     assert await log.gone() == 2
     assert await log.gone() == 0
 
@@ -136,9 +137,9 @@ async def removed_within(log: Log, seconds: int, written: float = 0.0) -> int:
 
 def needing_three_files(folder: Path) -> Log:
     """Return a log of young files, each a hundredth of its disk; a removal frees nothing."""
-    log = Log(folder, [1.0] * 20, mapped_file_size_commit_log=SIZE)
+    log = Log(folder, [1.0] * 20)
     # The spare file takes a further hundredth, and causes no removal.
-    log.hour, log.used_ratio, log.disk_bytes = 5, 0.881, 100 * SIZE
+    log.hour, log.used_ratio = 5, 0.881
     return log
 
 
@@ -172,7 +173,7 @@ async def test_space_that_another_program_takes_at_once_counts_as_freed(tmp_path
         log.used_ratio -= 0.01
 
     log.disk.truncate = free
-    assert await removed_within(log, 55) == 18, "three files every 10 s"
+    assert await removed_within(log, 55) == 19, "all but the last file"
     assert not log.retention.gauge.futile_removal
 
 
@@ -180,7 +181,7 @@ async def test_forced_removal_can_be_disabled(tmp_path: Path) -> None:
     log = Log(tmp_path, [90, 1, 0], clean_file_forcibly_enable=False)
     log.hour, log.used_ratio = 5, 0.95
     assert await log.gone() == 1
-    assert log.retention.gauge.is_full
+    assert log.retention.gauge.refusal()
 
 
 async def test_last_file_is_never_removed(tmp_path: Path) -> None:
@@ -281,11 +282,11 @@ async def test_retention_checks_at_interval(tmp_path: Path) -> None:
     log.used_ratio = 0.95
     log.retention.start()
     # A node must not take messages before the first interval is over.
-    assert log.retention.gauge.is_full
+    assert log.retention.gauge.refusal()
     await until(lambda: len(log.begins) > 2)
     assert log.begins == [SIZE, 2 * SIZE, 3 * SIZE]
     log.used_ratio = 0.2
-    await until(lambda: not log.retention.gauge.is_full)
+    await until(lambda: not log.retention.gauge.refusal())
     await log.retention.close()
     looks = len(log.pauses)
     await asyncio.sleep(0)
