@@ -1,7 +1,8 @@
 """The topics and consumer groups whose unread messages may go, without a report.
 
 They have the attribute `hold.unread=false`. That is also the default of the topics that are written
-for nobody in particular: the predefined ones, those of our tools, and Celery's broadcasts.
+for nobody in particular: the predefined ones, those of our tools, and Celery's broadcasts, unless
+they have `keep.unread.for`.
 """
 
 from msgspec.structs import replace
@@ -12,7 +13,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.hidden_rows import MUTED_GROUPS_EXEMPTED
 from ledgermq.remoting.bodies.group import MUTED
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, HOLD_UNREAD, is_transient_topic
 
 
@@ -22,7 +23,8 @@ def topic_holds(topic: TopicConfig, config: BrokerConfig) -> bool:
         return value == "true"
     name = topic.topic_name
     is_predefined = topics.is_system(name, config) and name != CHECK_MAX_TIME_TOPIC
-    return not (is_predefined or is_transient_topic(name))
+    is_kept = bool(topic.attributes.get(KEEP_UNREAD_FOR))
+    return is_kept or not (is_predefined or is_transient_topic(name))
 
 
 def group_holds(node: BrokerNode, group: str) -> bool:
