@@ -111,13 +111,13 @@ class Coordinator(BrokerService):
         forward = writer.commit_offsets if config.in_group or config.is_slave else None
         self.skips = SkipReports(engine, clients, forward)
         self.filters = FilterConflicts(engine, clients, pops.wake_group, self.skips)
-        self.backlogs = Backlogs(node, reader, clients, popped)
+        self.backlogs = Backlogs(node, reader, clients, popped, engine.stats)
         obstacles = Obstacles(
             config, engine, access, self.locks, self.layouts, self.modes, self.filters
         )
         queues = Queues(engine, clients, self.backlogs, pops.count)
         self.watch = ConsumerWatch(config, engine, clients, popped, queues, obstacles)
-        self._marks = ReadMarks(engine, clients, popped)
+        self.marks = ReadMarks(engine, clients, popped, self.backlogs)
         self.last_reset: AnsweredReset | None = None
         # By consumer group and client id, while a large request for locks is served.
         self.lock_turns = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
@@ -127,7 +127,7 @@ class Coordinator(BrokerService):
             self.finished,
             self.layouts,
             self.moments,
-            self._marks,
+            self.marks,
             self.skips,
             self.filters,
             self.lite,
@@ -146,7 +146,6 @@ class Coordinator(BrokerService):
 
     def publish_join(self, connection: Connection, event: MemberJoined) -> None:
         """Publish a heartbeat, after the creation of its group."""
-        self._marks.before_join(event.group, event.member)
         if self.clients.member(event.group, connection):
             self.publish(event)
         else:  # it has left meanwhile, but its "latest" still counts
@@ -173,7 +172,7 @@ class Coordinator(BrokerService):
 
     @override
     async def close(self) -> None:
-        for table in self.inherited_retries, self.modes, self.lite, self.layouts, self._marks:
+        for table in self.inherited_retries, self.modes, self.lite, self.layouts, self.marks:
             await table.close()
 
     # --- changes of operators: each returns when no failover can undo it -----------------------
@@ -182,7 +181,7 @@ class Coordinator(BrokerService):
     async def moving(self, offsets: FlatOffsets) -> AsyncIterator[None]:
         """A context in which to store offsets that may be lower than the present ones."""
         await self.layouts.rewind(offsets)
-        await self._marks.before_move(offsets)
+        await self.marks.before_move(offsets)
         async with self.popped.overruled(lambda queue: queue in offsets):
             yield
 
@@ -203,7 +202,7 @@ class Coordinator(BrokerService):
         They end last, so a failover in between can only repeat messages.
         """
         node, popped = self.node, self.popped
-        self._marks.before_deletion(group)
+        await self.marks.before_deletion(group)
         if not with_offsets:
             async with popped.without_rows(lambda queue: queue.group == group):
                 await node.delete_group(group, clean_offsets=False)
