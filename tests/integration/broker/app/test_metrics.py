@@ -103,7 +103,7 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
         record_loss((await group.leader()).node, "stock", "Orders", 1)
         await group.send("Orders")  # it is committed after the loss
         known = {*found, *await scrape(port), *await scrape(name_server_port)}
-        # These need TLS, or a filling disk: see health/test_holds.py.
+        # These need TLS, or a filling disk: see retention/test_holders.py.
         absent = {"ledgermq_certificate_expiring", "ledgermq_consumer_held_bytes"}
         assert used_names() - known == absent
 

@@ -10,11 +10,18 @@ from msgspec import structs
 from ledgermq.base import budget
 from ledgermq.broker.delivery import delayed, recalls
 from ledgermq.broker.delivery.internal_queues import NotStoredError
-from tests.integration.broker.retention.removals import FILE_BYTES, NOT_HELD, SETTINGS, ask, leader_of, limit_disk, set_disk
 from ledgermq.remoting.message import decode_records
+from tests.integration.broker.retention.removals import (
+    FILE_BYTES,
+    NOT_HELD,
+    SETTINGS,
+    ask,
+    leader_of,
+    limit_disk,
+    set_disk,
+)
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.disks import disk_at
 from tests.support.pops import ack_request, pop_all, pop_request
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
@@ -183,9 +190,6 @@ async def test_other_tasks_run_while_many_kept_queues_are_searched(
             await asyncio.sleep(0)
         assert not search.done()
         assert await search
-
-
-
 
 
 async def test_largest_message_can_be_delivered_again(tmp_path: Path) -> None:

@@ -9,10 +9,10 @@ import pytest
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.retention.room.admission import Append, Demands
 from ledgermq.broker.retention.room.disks import Measured, divide
-from ledgermq.broker.retention.room.holds import Hold, Strength, Unread
-from ledgermq.broker.retention.room.policy import Action
 from ledgermq.broker.retention.room.gauge import DiskGauge, read_disks
+from ledgermq.broker.retention.room.holds import Hold, Strength, Unread
 from ledgermq.broker.retention.room.limits import DiskLimits, DiskUse, report_of
+from ledgermq.broker.retention.room.policy import Action
 from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
 from tests.support.disks import disk_at
 
@@ -65,9 +65,6 @@ def test_percentages_apply_without_the_key_and_if_they_are_set(keys):
     assert "disk is 92.0% full (40.0 GiB free), and above 90% (diskSpaceWarning" in refusal
     assert "set diskSpaceEnoughFreeBytes" in refusal
     assert ("remove the percentages" in refusal) == bool(keys)
-
-
-
 
 
 def test_writes_are_refused_above_a_level_and_taken_again_below(caplog):

@@ -77,7 +77,9 @@ def test_parcels_return_each_record_with_its_offset_unit_and_key(seed: int) -> N
         for (run, at), (_, records) in zip(directory.runs, unpack(body), strict=True):
             offsets = range(run.first, run.first + run.number)
             units = decode_table(run, body[at : at + run.table_bytes]).units
-            found += [((run.topic, n), (u, r)) for n, u, r in zip(offsets, units, records, strict=True)]
+            found += [
+                ((run.topic, n), (u, r)) for n, u, r in zip(offsets, units, records, strict=True)
+            ]
             assert (run.first_ms, run.last_ms) == (7 + offsets[0], 7 + offsets[-1])
             assert (run.first_pos, run.last_pos) == (1000 * offsets[0], 1000 * offsets[-1])
             assert all(key_of(key_hash(run.topic, str(n))).encode() in properties for n in offsets)

@@ -50,7 +50,14 @@ def going(ages_h: list[float], *, hour: int = 4, excess: float = 0, **keys: Any)
     return decide(replace(CONFIG, **keys), measured(ages_h, hour=hour, excess=excess)).files
 
 
-def hold(file: float, topic: str = "Orders", strength: Strength = Strength.BACKLOG, *, gib: float = 0.001, is_young: bool = True) -> Hold:
+def hold(
+    file: float,
+    topic: str = "Orders",
+    strength: Strength = Strength.BACKLOG,
+    *,
+    gib: float = 0.001,
+    is_young: bool = True,
+) -> Hold:
     pos = int(file * GIB)
     return Hold(topic, strength, pos, pos if is_young else math.inf, int(gib * 1024))
 
@@ -106,7 +113,9 @@ def test_a_nearly_full_disk(ages_h: list[float], more: dict[str, Any], expected:
 
 @pytest.mark.parametrize("strength", Strength)
 @pytest.mark.parametrize("age_h", [335, 336])
-def test_unread_messages_stay_for_14_days_while_the_disk_has_room(age_h: int, strength: Strength) -> None:
+def test_unread_messages_stay_for_14_days_while_the_disk_has_room(
+    age_h: int, strength: Strength
+) -> None:
     held = hold(1.5, strength=strength, is_young=strength is Strength.KEPT)
     action = decide(CONFIG, measured([age_h] * 6, held))
     assert action.files == (1 if age_h < 336 or strength is Strength.KEPT else 5)
@@ -206,13 +215,17 @@ def test_a_group_that_keeps_up_keeps_its_file_and_closes_no_topic() -> None:
         pytest.param([disk(9, 9, 20)._replace(is_up=False), disk(9, 9)], 17, id="which is down"),
     ],
 )
-def test_the_room_is_that_of_the_smallest_disk_or_of_a_majority(followers: list[Disk], room_gib: int) -> None:
+def test_the_room_is_that_of_the_smallest_disk_or_of_a_majority(
+    followers: list[Disk], room_gib: int
+) -> None:
     m = measured([1] * 9)._replace(disks=[disk(9, 9), *followers], quorum=2)
     assert decide(CONFIG, m).room == room_gib * GIB
 
 
 @pytest.mark.parametrize(("files", "warns"), [(70, False), (80, True)])
-def test_a_node_that_cannot_carry_warns_of_the_holds_in_its_oldest_files(files: int, warns: bool) -> None:
+def test_a_node_that_cannot_carry_warns_of_the_holds_in_its_oldest_files(
+    files: int, warns: bool
+) -> None:
     m = measured([1] * files, old := hold(15), hold(21, "Mails"))._replace(may_carry=False)
     assert decide(CONFIG, m).warnings == [old] * warns
 

@@ -7,41 +7,23 @@ import pytest
 from ledgermq import Consumer
 from ledgermq.broker.retention.unread.losses import REPORTED_MS, Loss
 from tests.integration.admin.conftest import mqadmin
-from tests.integration.broker.delivery.test_removals import set_disk
 from tests.integration.broker.group.test_topic_expiry import Hour
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
 from tests.integration.broker.health.test_watch import finding
 from tests.support import until
-from tests.support.brokers import ALONE, CLUSTER
-from tests.support.disks import disk_percents
+from tests.support.brokers import ALONE
+from tests.support.requests import group_request
+
+from .removals import NOT_HELD, SETTINGS, ask, end_file, remove_files, set_disk
 
 # ruff: noqa: F811 (the fixture)
 
-SMALL = {"mapped_file_size_commit_log": 64 << 10, "clean_resource_interval_ms": 20}
-UNHELD = SMALL | {"unread_reserved_days": 0}
+UNHELD = SETTINGS | {"unread_reserved_days": 0}
 
 
 async def start_at(site: Site, group: str, where: str) -> None:
     await site.admin.create_group(group)
     await site.admin.reset(group, "Orders", where)
-
-
-async def end_file(site: Site) -> None:
-    await site.brokers.create_topic("Clicks")
-    for _ in range(2):
-        await site.brokers.send("Clicks", bytes(40_000))
-
-
-async def remove_files(site: Site) -> None:
-    """Fill all disks until the files with the messages of Orders are removed."""
-    app = await site.brokers.leader()
-    for follower in (each for each in site.brokers.apps.values() if each is not app):
-        set_disk(follower, 0.86)
-    await until(lambda: len(site.brokers.apps) == 1 or disk_percents(app.log)[1] >= 86)
-    set_disk(app, 0.86)
-    await until(lambda: app.reader.min_offset("Orders", 0) == app.reader.max_offset("Orders", 0))
-    for each in site.brokers.apps.values():
-        set_disk(each, 0.1)
 
 
 async def metric(site: Site) -> dict[tuple[str, str], float]:
@@ -52,22 +34,23 @@ async def metric(site: Site) -> dict[tuple[str, str], float]:
 
 @pytest.mark.parametrize("site", [ALONE | UNHELD], indirect=True)
 async def test_a_filling_disk_is_announced_and_its_loss_is_named(site: Site, caplog) -> None:
-    await site.admin.create_topic("Orders", attributes={"keep.unread.for": "kept"})
     await site.producer.send_many("Orders", ["x"] * 10)
-    for group in "mail", "kept", "muted":
+    for group in "mail", "exempt", "muted":
         await start_at(site, group, "earliest")
     await start_at(site, "current", "latest")
-    mute = "-g", "muted", "--attributes", "+health.muted=true"
-    await mqadmin("updateSubGroup", "-n", site.where, "-c", CLUSTER, *mute)
+    await ask(site.brokers, group_request("muted", "+health.muted=true"))
+    await ask(site.brokers, group_request("exempt", NOT_HELD))
     assert len(await (await site.popping("jobs")).receive(4, invisible=600)) == 4
-    await end_file(site)
+    await end_file(site.brokers)
     set_disk(await site.brokers.leader(), 0.8)
     await finding(site.admin, "mail", "filling_disk")
-    assert "filling_disk" not in [f.kind for f in (await site.admin.health("kept")).findings]
+    assert "filling_disk" not in [f.kind for f in (await site.admin.health("exempt")).findings]
 
-    await remove_files(site)
+    await remove_files(site.brokers)
     assert "up to 10 unread" in (await finding(site.admin, "mail", "removed_messages")).evidence
-    assert await metric(site) == {("mail", "Orders"): 10, ("jobs", "Orders"): 6}
+    assert await metric(site) == {
+        (g, "Orders"): n for g, n in {"mail": 10, "muted": 10, "jobs": 6}.items()
+    }
     assert "up to 10 messages of topic Orders that consumer group mail" in caplog.text
     done = await mqadmin("doctor", "-n", site.where, "-g", "mail")
     assert (done.code, "mail has lost unread messages of Orders" in done.out) == (1, True)
@@ -96,8 +79,7 @@ async def test_pulled_messages_count_until_their_commit_but_not_other_tags(site:
         await site.producer.send("Orders", tag=tag, body="x")
     await until(lambda: len(pulled) == 5)
     await site.producer.send("Orders", tag="paid", body="while the pull of sent is held")
-    await end_file(site)
-    await remove_files(site)
+    await remove_files(site.brokers)
     assert await metric(site) == {("all", "Orders"): 4, ("paid", "Orders"): 3}
 
 
@@ -106,12 +88,11 @@ async def test_pulled_messages_count_until_their_commit_but_not_other_tags(site:
 async def test_a_loss_outlasts_the_leader_and_later_ones_are_notes(site: Site, monkeypatch) -> None:
     await start_at(site, "mail", "earliest")
     await site.brokers.send("Orders")
-    await end_file(site)
-    await remove_files(site)
+    await remove_files(site.brokers)
     await site.brokers.crash((await site.brokers.leader()).config.dleger_self_id)
     assert await metric(site) == {("mail", "Orders"): 1}
 
-    monkeypatch.setattr("ledgermq.broker.consumers.health.removed_messages.REPORTED_MS", 0)
+    monkeypatch.setattr("ledgermq.broker.retention.unread.removed_messages.REPORTED_MS", 0)
     table = site.brokers.name_servers[0].server.table
     address = (await site.brokers.leader()).config.address
     await until(lambda: table.route("Orders").broker_datas[0].leader == address)
@@ -119,7 +100,7 @@ async def test_a_loss_outlasts_the_leader_and_later_ones_are_notes(site: Site, m
     assert "\nThe group mail keeps losing" in (await mqadmin("doctor", "-n", site.where)).out
 
 
-@pytest.mark.parametrize("site", [ALONE | SMALL], indirect=True)
+@pytest.mark.parametrize("site", [ALONE | SETTINGS], indirect=True)
 async def test_the_end_of_a_topics_retention_time_is_a_loss_too(site: Site, monkeypatch) -> None:
     hour = Hour(monkeypatch)
     await site.admin.create_topic("Orders", attributes={"reserve.time": "1"})
