@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -126,7 +127,7 @@ async def test_answers_queries_as_java_does(
     registry = ProcessorRegistry()
     broker = SimpleNamespace(
         config=BROKER,
-        engine=SimpleNamespace(index=index),
+        engine=SimpleNamespace(index=index, parcels=MagicMock()),
         node=SimpleNamespace(leader_address=None),
         reader=SimpleNamespace(read_queued_record=read_record),
         running_queries=set(),

@@ -312,6 +312,7 @@ async def crash(app: BrokerApp) -> None:
     await cut_connections(app)
     if app.replica._history is not None:
         await app.replica._history.close()
+    await app.engine.parcels.catalog.close()
     await log.close()
     dispatcher.queues._files.close()
     dispatcher._mark_file.close()

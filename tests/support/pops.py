@@ -89,7 +89,7 @@ class Keys:
     async def pop(self, expected: str, **changes: object) -> RemotingCommand:
         fields = {"lmqPerKey": 32, "pollTime": HOLD_MS if expected else 0} | changes
         reply = await self.ask(pop_request(**fields), None)
-        assert bodies(reply) == expected, reply.remark
+        assert bodies(reply) == expected, (bodies(reply), reply.remark)
         return reply
 
     async def ack(self, reply: RemotingCommand, text: str, **changes: object) -> None:

@@ -265,6 +265,7 @@ async def kill_master(master: StandaloneEngine) -> None:
         if task is not None:
             task.cancel()
     await asyncio.gather(*(t for t in tasks if t is not None), return_exceptions=True)
+    await master.parcels.catalog.close()
     dispatcher._stopped = True
     with suppress(OSError):
         master._close_files()

@@ -61,7 +61,6 @@ class HoldSurvey:
         self._backlogs = backlogs
         self._holders = holders
         self._sizes = QueueSizes()
-        self._overhead = max(engine.node.records.header_bytes, RECORD_OVERHEAD)
 
     async def run(self, scope: Scope, waiting_queues: WaitingQueues) -> Unread:
         """Return the held messages; see `EngineEvents.find_unread`.
@@ -153,7 +152,8 @@ class HoldSurvey:
         first = max(first, await self._sizes.offset_from(queue, scope.unkept_pos))
         if (count := queue.max_offset - first) > 0:
             pos, number = min(pos, await self._sizes.position(queue, first)), number + count
-            size += await self._sizes.record_bytes(queue, first) + count * self._overhead
+            overhead = max(self._engine.node.records.header_bytes, RECORD_OVERHEAD)
+            size += await self._sizes.record_bytes(queue, first) + count * overhead
         return _Span(pos, size, number)
 
     async def _waiting(self, queues: Iterable[WaitingQueue]) -> Waiting:

@@ -65,3 +65,4 @@ async def remove_files(broker: Broker) -> None:
     await until(lambda: all(app.engine.begin_pos >= end_pos for app in apps), what="the removal")
     for app in apps:
         set_disk(app, 0.1)
+    await until(lambda: not leader.engine.gauge.action.files, what="the last removal")

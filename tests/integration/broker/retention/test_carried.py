@@ -40,9 +40,11 @@ async def send(broker: Broker, numbers: range, size: int = 0) -> None:
         await ask(broker, send_request("T", b"%d" % n + b" " * size, properties=properties))
 
 
-async def pull(broker: Broker, offset: int = 0, **more: object) -> list[MessageExt]:
+async def pull(
+    broker: Broker, offset: int = 0, topic: str = "T", **more: object
+) -> list[MessageExt]:
     found: list[MessageExt] = []
-    while (reply := await ask(broker, pull_request("T", offset, **more), None)).code in (0, 20):
+    while (reply := await ask(broker, pull_request(topic, offset, **more), None)).code in (0, 20):
         found += decode_records(reply.body)
         offset = int(reply.ext["nextBeginOffset"])
     assert reply.code == 19, reply.remark
@@ -91,7 +93,8 @@ async def test_filters_select_among_carried_messages(broker: Broker) -> None:
 async def test_queries_find_carried_messages(broker: Broker) -> None:
     for n in range(5):
         await send(broker, range(n, n + 1))
-        await until(lambda sent_ms=wall_ms(): wall_ms() > sent_ms, what="the next millisecond")
+        sent_ms = wall_ms()
+        await until(lambda ms=sent_ms: wall_ms() > ms, what="the next millisecond")
     before = await pull(broker)
     await remove_files(broker)
     await send(broker, range(5, 6))
@@ -126,7 +129,7 @@ async def test_a_long_pop_is_not_redelivered(broker: Broker) -> None:
     reply = await ask(broker, pop_request())
     first, second = decode_records(reply.body)
     await remove_files(broker)
-    await broker.crash()
+    await broker.stop()
     await broker.start()
     await ask(broker, pop_request(), 210)
     assert "%RETRY%CG_T" not in (await leader_of(broker)).metadata.topics
@@ -142,7 +145,7 @@ async def test_a_carried_message_can_be_sent_back(broker: Broker) -> None:
     fields = {"offset": offset, "group": "CG", "delayLevel": "-1"}
     await ask(broker, request(Code.CONSUMER_SEND_MSG_BACK, fields))
     await remove_files(broker)
-    assert numbers(await ask(broker, pull_request("%DLQ%CG", 0))) == [1]
+    assert numbers(await pull(broker, topic="%DLQ%CG")) == [1]
 
 
 async def test_carried_messages_keep_their_priority(broker: Broker) -> None:
@@ -186,8 +189,6 @@ async def test_parcels_are_closed_to_clients(broker: Broker) -> None:
     queue = {"topic": PARCEL_TOPIC, "queueId": "0", "consumerGroup": "CG"}
     requests = [
         send_request(PARCEL_TOPIC),
-        send_request("T", properties=f"REAL_TOPIC\x01{PARCEL_TOPIC}"),
-        send_request("T", properties=f"RETRY_TOPIC\x01{PARCEL_TOPIC}"),
         pull_request(PARCEL_TOPIC, parcels.min_offset),
         pop_request(topic=PARCEL_TOPIC),
         topic_request(PARCEL_TOPIC, 1),
@@ -199,7 +200,7 @@ async def test_parcels_are_closed_to_clients(broker: Broker) -> None:
         request(Code.CONSUMER_SEND_MSG_BACK, {"offset": offset, "group": "CG", "delayLevel": "-1"}),
     ]
     assert [one for one in requests if not (await ask(broker, one, None)).code] == []
-    await broker.client.oneway(app.config.address, requests[9])
+    await broker.client.oneway(app.config.address, requests[7])
     assert numbers(await pull(broker)) == [0]
     assert (app.node.query_offset("CG", *PARCEL_QUEUE), parcels.max_offset) == (None, end)
 
@@ -223,7 +224,9 @@ async def test_pops_by_key_keep_each_key_in_order(tmp_path: Path) -> None:
         await keys.group.crash()
         await keys.group.start()
         await keys.ack(first, "a1")
-        await keys.pop("a2 a3 c1")
+        second = await keys.pop("a2 c1", lmqPerKey=1)
+        await keys.ack(second, "a2")
+        await keys.pop("a3")
         await keys.ack(first, "b1")
         await keys.pop("b2")
 

@@ -28,8 +28,9 @@ async def start_at(site: Site, group: str, where: str) -> None:
 
 async def metric(site: Site) -> dict[tuple[str, str], float]:
     figures = await (await site.brokers.leader())._metrics._collect()
-    [found] = (m for m in figures.metrics if m.name == "ledgermq_consumer_removed_messages")
-    return {(labels["consumer_group"], labels["topic"]): value for labels, value in found.samples}
+    found = (m for m in figures.metrics if m.name == "ledgermq_consumer_removed_messages")
+    samples = (sample for one in found for sample in one.samples)
+    return {(labels["consumer_group"], labels["topic"]): value for labels, value in samples}
 
 
 @pytest.mark.parametrize("site", [ALONE | UNHELD], indirect=True)

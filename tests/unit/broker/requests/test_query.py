@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -41,7 +42,7 @@ class QueryBench(Bench):
         self.serve(
             query,
             config=replace(BROKER, max_msgs_num_batch=max_msgs_num_batch),
-            engine=SimpleNamespace(index=self.index),
+            engine=SimpleNamespace(index=self.index, parcels=MagicMock()),
             running_queries=set(),
         )
 

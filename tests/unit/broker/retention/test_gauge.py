@@ -126,7 +126,7 @@ def test_a_closed_topic_refuses_only_what_makes_it_grow():
     gauge, hold = gauge_of(lambda: [disk(100, 30)]), Hold("%DLQ%mail", Strength.UNCLAIMED, 0, 0)
     gauge.follow(Action(closed=frozenset([hold.topic])), Unread([hold]))
     assert "dead letters of consumer group mail" in gauge.retry_refusal("mail", hold.topic)
-    assert not (gauge.refusal() or gauge.topic_refusal("Orders") or gauge.retry_refusal("mail"))
+    assert {gauge.refusal(), gauge.topic_refusal("Orders"), gauge.retry_refusal("mail")} == {None}
 
 
 @pytest.mark.parametrize(("device", "space_gib"), [(7, 30), (0, 70)])

@@ -119,7 +119,7 @@ def test_unread_messages_stay_for_14_days_while_the_disk_has_room(
     held = hold(1.5, strength=strength, is_young=strength is Strength.KEPT)
     action = decide(CONFIG, measured([age_h] * 6, held))
     assert action.files == (1 if age_h < 336 or strength is Strength.KEPT else 5)
-    assert not (action.closed or action.blocking or action.warnings)
+    assert (action.closed, action.blocking, action.warnings) == (set(), [], [])
 
 
 def test_a_disk_with_room_copies_nothing() -> None:

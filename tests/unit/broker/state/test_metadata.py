@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from ledgermq.base.errors import StorageError
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.metadata_format import PAYLOAD_VERSION, Op, encode_op
+from ledgermq.broker.state.metadata_format import PARCELS_VERSION, PAYLOAD_VERSION, Op, encode_op
 from ledgermq.broker.state.parts.base import Change, ChangeKind, MetadataError
 from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.log import LogBegin, Noop
@@ -157,7 +157,7 @@ def test_record_is_applied_once() -> None:
     ("payload", "says"),
     [
         pytest.param(b"", "record 7 is empty", id="empty"),
-        pytest.param(bytes((PAYLOAD_VERSION + 1,)), "record 7 has version 2", id="version"),
+        pytest.param(bytes((PARCELS_VERSION + 1,)), "record 7 has version 3", id="version"),
         pytest.param(bytes((PAYLOAD_VERSION,)), "record 7 is damaged", id="no operation"),
         pytest.param(encode_op(TopicDelete("T"))[:-1], "record 7 is damaged", id="cut short"),
         pytest.param(encode_op(TopicDelete("T")) + b"x", "record 7 is damaged", id="too long"),
@@ -286,7 +286,7 @@ def test_newer_or_damaged_dump_is_an_error_and_changes_nothing() -> None:
     metadata = applied(TopicPut(topic("T")))
     before = metadata.fingerprint()
     for data, says in (
-        (b"\x02" + metadata.dump()[1:], "version 2; .*Install the newer ledgermq"),
+        (b"\x03" + metadata.dump()[1:], "version 3; .*Install the newer ledgermq"),
         (b"", "version none"),
         (metadata.dump()[:-1], "is damaged: .*Keep this store"),
         (bytes((1, 0x90)), "is damaged"),
