@@ -51,5 +51,4 @@ async def exempt_muted_groups(node: BrokerNode) -> None:
             attributes = {**settings.attributes, HOLD_UNREAD: "false"}
             await node.put_group(replace(settings, attributes=attributes))
         await budget.pause()
-    if node.ready:
-        node.commit_offset(*MUTED_GROUPS_EXEMPTED, 1)
+    await node.put_offsets({MUTED_GROUPS_EXEMPTED: 1})
