@@ -207,7 +207,7 @@ class StandaloneBroker:
 
     async def pull_all(self, topic: str = "T", queue_id: int = 0) -> list[MessageExt]:
         """Return all messages of a queue; check that their offsets have no gaps."""
-        begin = offset = self.app.reader.min_offset(topic, queue_id)
+        begin = offset = await self.app.reader.first_offset(topic, queue_id)
         found: list[MessageExt] = []
         while True:
             reply = await self.pull(topic, offset, queue_id)

@@ -121,6 +121,7 @@ async def test_waiting_messages_are_copied_into_the_reserve_of_the_disk(
         assert await app.delivery.store_again(end_pos)
         assert app.engine.end_pos > end_pos
         if waits_as == "half":
+            set_disk(app, 0.95)
             assert await producer.end(app, half, COMMIT) == 0
 
 

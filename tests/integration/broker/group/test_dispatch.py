@@ -134,9 +134,9 @@ async def test_after_a_clean_stop_nothing_is_dispatched_again(tmp_path: Path) ->
         await group.create_topic("U", 3)
         await fill(group, 60)
         before = await group.leader()
-        end = before.dispatcher.applied
         kept = {(t, q): units(before, t, q) for t in ("T", "U") for q in range(3)}
         await group.stop()
+        end = before.dispatcher.applied
         files_before = on_disk(tmp_path / "n0")
         app = BrokerApp(group.config("n0"))
         group.apps["n0"] = app

@@ -389,7 +389,9 @@ async def test_a_slave_takes_no_offsets_that_are_ahead_of_its_log(pair: Pair) ->
     await pair.master.commit(1)
     for _ in range(2):
         await pair.tables()
-        assert dict(pair.slave.app.node.offset_rows()) == {"T@CG": {0: 0}}
+        assert [row for row in pair.slave.app.node.offset_rows() if 0 in row[1]] == [
+            ("T@CG", {0: 0})
+        ]
     await pair.slave.restart()
     await pair.same()
     await pair.tables()

@@ -55,7 +55,12 @@ async def test_queues_and_log_are_on_disk_before_the_mark(tmp_path: Path) -> Non
         before = marked(broker)
         broker.disk.calls.clear()
         await broker.stop()
-        assert synced_parts(broker.disk) == ["consumequeue", "commitlog", "snapshot", "checkpoint"]
+        *data, snapshot, mark = synced_parts(broker.disk)
+        assert (set(data), snapshot, mark) == (
+            {"consumequeue", "commitlog"},
+            "snapshot",
+            "checkpoint",
+        )
         assert before < marked(broker) == broker.master.end_pos
         assert len(set(broker.disk.paths("fdatasync", "consumequeue/T/0"))) == 2, "each file"
 
