@@ -16,6 +16,7 @@ from ledgermq.remoting.names import (
     HALF_TOPIC,
     INTERNAL_TOPIC,
     OP_HALF_TOPIC,
+    PARCEL_TOPIC,
     POP_TOPIC,
     RECALL_TOPIC,
     SCHEDULE_TOPIC,
@@ -32,7 +33,7 @@ from .store import ObjectStore
 _LOCAL_TOPICS: Final = frozenset(
     {
         INTERNAL_TOPIC, SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPIC,
-        RECALL_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, POP_TOPIC,
+        RECALL_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, POP_TOPIC, PARCEL_TOPIC,
     }
 )  # fmt: skip
 # The pull that passes the middle of a run reads ahead: one run, or several small ones.
@@ -127,6 +128,8 @@ class ArchiveHistory(History):
             if (located := await lookup.locate(pos)) is None:
                 return None
             block, at = located
+            if block.topic == PARCEL_TOPIC:
+                return None  # it has the messages of all topics
             runs = await lookup.runs(lookup.query(block.topic, block.queue_id, block.first_offset))
             if not runs or block not in runs[0].blocks:
                 return None  # it has expired meanwhile

@@ -7,9 +7,11 @@ from typing import NamedTuple
 from ledgermq.base.errors import CallerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
+from ledgermq.remoting.names import PARCEL_TOPIC
 
 from .archived_log import ArchivedLog, Contents, Extent, Located, records_in
 from .names import Kind, parse_name
+from .past_parcels import PastParcels
 from .past_state import PastState
 from .restore_points import time_text
 from .store import MissingError
@@ -36,6 +38,10 @@ class PastTopic:
     """
 
     def __init__(self, state: PastState, topic: str) -> None:
+        """Raise CallerError for the topic of the parcels."""
+        if topic == PARCEL_TOPIC:
+            raise CallerError(f"{topic} holds the messages of other topics. Restore one of those")
+        self._parcels = PastParcels(state, topic)
         self.state = state
         self.topic = topic
         self.queues: dict[int, range] = {}
@@ -65,16 +71,18 @@ class PastTopic:
 
         def absent() -> int:
             begins = snapshot_ends | {q: offsets.start for q, offsets in self.queues.items()}
-            return sum(max(begin - floor(q), 0) for q, begin in begins.items())
+            return sum(max(self._parcels.reach(q, n) - floor(q), 0) for q, n in begins.items())
 
         def is_done(extent: Extent) -> bool:
             is_old = extent.last <= state.snapshot_index
             return extent.last < self._created or (is_old and not absent())
 
+        await self._parcels.find(reach.since_ms)
         if not await self._walk(reach, snapshot_ends, is_done) and absent():
             raise self._lacks(f"{absent()} of the oldest messages")
         self.left_out = absent()
         found = {q: range(end, end) for q, end in snapshot_ends.items()} | self.queues
+        found = {q: range(self._parcels.reach(q, r.start), r.stop) for q, r in found.items()}
         self.queues = {q: r[max(floor(q) - r.start, 0) :] for q, r in found.items()}
 
     async def _walk(
@@ -139,10 +147,10 @@ class PastTopic:
             wanted = snapshot_ends.get(block.queue_id, 0)
         else:
             wanted = known.start
-        if end < wanted:
-            raise self._lacks(f"{wanted - end} messages after {time_text(block.last_ms)}")
+        if end < (lowest := self._parcels.reach(block.queue_id, wanted)):
+            raise self._lacks(f"{lowest - end} messages after {time_text(block.last_ms)}")
         start = min(block.first_offset, known.start) if known else block.first_offset
-        self.queues[block.queue_id] = range(start, known.stop or end)
+        self.queues[block.queue_id] = range(start, known.stop or max(end, wanted))
 
     def _lacks(self, what: str) -> CallerError:
         since = "To restore only later messages, add --since TIME"
@@ -160,6 +168,8 @@ class PastTopic:
         """
         left = {queue_id: offsets for queue_id, offsets in wanted.items() if offsets}
         for extent in list(self._extents):
+            async for carried in self._take_carried(left):
+                yield carried
             if not left:
                 return
             blocks = await self._blocks(extent)
@@ -170,6 +180,8 @@ class PastTopic:
             )
             if is_used_up and extent == self._extents[0]:
                 self._extents.popleft()
+        async for carried in self._take_carried(left):
+            yield carried
         if left:
             raise self._lacks(f"{sum(map(len, left.values()))} messages")
 
@@ -177,11 +189,24 @@ class PastTopic:
         """Return one message of each of these queues; call it before `messages`."""
         left = {queue_id: range(offset, offset + 1) for queue_id, offset in offsets.items()}
         found: dict[int, OutgoingRecord] = {}
+        async for carried in self._take_carried(left):
+            found |= {queue_id: messages[0] for queue_id, messages in carried.items()}
         for extent in self._extents:
             if left:
                 taken = await self._take(await self._blocks(extent), left)
                 found |= {queue_id: messages[0] for queue_id, messages in taken.items()}
         return found
+
+    async def _take_carried(
+        self, left: dict[int, range]
+    ) -> AsyncIterator[dict[int, list[OutgoingRecord]]]:
+        """Yield the first messages of `left` that parcels have, and remove them from it."""
+        for queue_id, offsets in list(left.items()):
+            while messages := await self._parcels.read(queue_id, offsets):
+                offsets = left[queue_id] = offsets[len(messages) :]  # noqa: PLW2901
+                yield {queue_id: messages}
+            if not offsets:
+                del left[queue_id]
 
     async def _blocks(self, extent: Extent) -> list[Located]:
         contents = await self._log.contents(extent, self.topic)

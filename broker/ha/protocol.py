@@ -5,6 +5,9 @@ later ones up to where it has it. The master sends parts of the log: position (i
 bytes. A part of size 0 is a heartbeat. Each side closes a connection that is silent for
 `SILENCE_S`.
 
+If the master has `ANNOUNCE` in its runtime information, a slave that reads parcels sends
+`READS_PARCELS` and its broker id (int64) before its first position.
+
 Source: HAService and HAConnection of RocketMQ 4.9.5, DefaultHAClient of 5.3.3.
 """
 
@@ -20,6 +23,9 @@ SILENCE_S: Final = 20.0
 # Size of the parts that a master sends; a Java slave reads at most 4 MiB at once.
 PART_BYTES: Final = 32 << 10
 POSITION_BYTES: Final = 8
+ANNOUNCE: Final = "lmqAnnounceParcels"
+# In the place of the slave's first position in the log, which is never that high.
+READS_PARCELS: Final = b"LMQPARCL"
 _MAX_PART_BYTES = 16 << 20
 _POSITION = struct.Struct(">q")
 _HEAD = struct.Struct(">qi")

@@ -21,6 +21,7 @@ from ledgermq.remoting.bodies.route import MISSING_COPIES, PEER_SECRET
 from ledgermq.remoting.connection import Sign
 
 from .master import SlaveServer
+from .protocol import ANNOUNCE
 from .slave import Follower, MasterAddress
 from .tables import TablesCopier, ahead_of, committed_at
 
@@ -97,7 +98,11 @@ class Replication(BrokerService):
         """What slaves must know before they connect, and whether a master lacks them."""
         mode = "enforcing" if self._security.demands_secret else "permissive"
         found = {PEER_SECRET: mode} if self._security.secret else {}
-        if self.server and self._engine.copies.are_missing(self._engine.dispatched_pos):
+        if not self._config.is_slave:
+            found[ANNOUNCE] = "true"
+        if self.server and self.server.refusal:
+            found[MISSING_COPIES] = self.server.refusal
+        elif self.server and self._engine.copies.are_missing(self._engine.dispatched_pos):
             found[MISSING_COPIES] = (
                 f"too few slaves follow the SYNC_MASTER {self._config.broker_name}, so sends get"
                 " SLAVE_NOT_AVAILABLE, and acknowledgements and commits fail"

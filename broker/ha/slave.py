@@ -25,7 +25,9 @@ from ledgermq.remoting.connection import Sign
 from .greeting import greet_master
 from .incoming import Bounds, IncomingLog, overlap_begin
 from .protocol import (
+    ANNOUNCE,
     HEARTBEAT_S,
+    READS_PARCELS,
     SILENCE_S,
     DifferentLogError,
     PartDecoder,
@@ -144,6 +146,8 @@ class Follower:
         try:
             async with asyncio.timeout(_ASK_TIMEOUT_MS / 1000):
                 await self._greet(reader, writer, info.get(PEER_SECRET))
+            if ANNOUNCE in info:
+                writer.write(READS_PARCELS + encode_position(slave.broker_id()))
             writer.write(encode_position(incoming.asked))
             log.info("following the master at %s from byte %d on", master.slaves, own.end)
             self._once.reset()
@@ -220,7 +224,7 @@ class Follower:
             end = 0
             for pos, part in parts.feed(data):
                 for records in incoming.feed(pos, part):
-                    self._slave.copy(records)
+                    await self._slave.copy(records)
                     end = START.unpack_from(records)[2] + len(records)
                 if self._writer is None and incoming.is_compared:
                     self._writer = writer

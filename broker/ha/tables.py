@@ -23,6 +23,7 @@ from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import cancel_all, wait_up_to
+from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
 from ledgermq.broker.state.metadata import Metadata
@@ -45,7 +46,13 @@ from ledgermq.remoting.connection import Sign
 from ledgermq.remoting.forwarding import HOP_FIELD
 from ledgermq.remoting.headers.offset import UpdateConsumerOffsetRequest
 from ledgermq.remoting.message.properties import whole_number
-from ledgermq.remoting.names import POP_GROUP, SCHEDULE_GROUP, SCHEDULE_TOPIC, TRANSACTION_GROUP
+from ledgermq.remoting.names import (
+    PARCEL_TOPIC,
+    POP_GROUP,
+    SCHEDULE_GROUP,
+    SCHEDULE_TOPIC,
+    TRANSACTION_GROUP,
+)
 
 log = logging.getLogger(__name__)
 
@@ -77,13 +84,18 @@ def ahead_of(offsets: FlatOffsets, committed: FlatOffsets) -> FlatOffsets:
     return {key: offset for key, offset in committed.items() if offset > offsets.get(key, -1)}
 
 
+def _listed(own: Metadata) -> set[str]:
+    """Return a slave's topics without that of the parcels, which no broker lists."""
+    return own.topics.keys() - {PARCEL_TOPIC}
+
+
 def deletions(own: Metadata, topics: TopicConfigSerializeWrapper, end: int) -> Mapping[str, int]:
     """Return the topics that the master has deleted, each with the end of the log at that time.
 
     All older messages of the topic are deleted. A Java master does not report the position; `end`
     replaces it: the end of the slave's log before the slave requested `topics`.
     """
-    gone = own.topics.keys() - topics.topic_config_table.keys()
+    gone = _listed(own) - topics.topic_config_table.keys()
     return dict.fromkeys(gone, end) | (topics.deleted_topics or {})
 
 
@@ -99,7 +111,7 @@ def changes(own: Metadata, master: Tables, committed: FlatOffsets) -> Iterator[O
         committed: offsets committed at the slave. The master lacks them, and maybe their groups.
     """
     topics, groups = master.topics.topic_config_table, master.groups.subscription_group_table
-    yield from [TopicDelete(name=name) for name in own.topics.keys() - topics.keys()]
+    yield from [TopicDelete(name=name) for name in _listed(own) - topics.keys()]
     yield from (TopicPut(config=c) for name, c in topics.items() if own.topics.get(name) != c)
     offsets = master.offsets | committed
     # Groups that were deleted at the master. Those that were created again have lost their offsets.
@@ -173,6 +185,8 @@ class TablesCopier:
         self._once = LogOnce(log)
         # The end of the master's log and its offsets, from a time that this log has not reached.
         self._early: tuple[int, FlatOffsets] = 0, {}
+        # Likewise, the begin and the end of its log.
+        self._bounds = 0, 0
 
     def start(self) -> None:
         """Copy now, then at intervals."""
@@ -227,9 +241,23 @@ class TablesCopier:
         )
         # A full slave gets no further log, so only these can end its holds.
         node.masters_offsets = offsets
-        node.masters_begin_pos = whole_number(figures.table.get("commitLogMinOffset", ""))
-        offsets = self._covered(offsets, whole_number(figures.table.get("commitLogMaxOffset", "")))
+        bounds = [
+            whole_number(figures.table.get(f"commitLog{n}Offset", "")) for n in ("Min", "Max")
+        ]
+        self._follow_begin(*bounds)
+        offsets = self._covered(offsets, bounds[1])
         node.adopt(changes(node.metadata, Tables(topics, groups, offsets), here))
+
+    def _follow_begin(self, begin: int, end: int) -> None:
+        """Release the files that the master has removed, once this log has their parcels.
+
+        A slave that lacks the room for those cannot wait for them.
+        """
+        node = self._node
+        if end <= node.end_pos or node.gauge.refusal(Append.COPY):
+            node.masters_begin_pos, self._bounds = begin, (begin, end)
+        elif self._bounds[1] <= node.end_pos:
+            node.masters_begin_pos, self._bounds = self._bounds[0], (begin, end)
 
     def _covered(self, offsets: FlatOffsets, end: int) -> FlatOffsets:
         """Hold the master's offsets back unless this log has reached `end`, the master's end.

@@ -28,8 +28,8 @@ from ledgermq.remoting.codes import ResponseCode
 
 from .appends import StandaloneAppends, does_not_wait
 
-# Exists in the store of a master to which a slave has connected.
-_MARKER = "has-slaves"
+# Exists in the store of a master to which a slave has connected; see `known_slaves.py`.
+HAS_SLAVES = "has-slaves"
 
 
 class _Waiting(NamedTuple):
@@ -56,11 +56,12 @@ class Copies:
         self.held: dict[str, int] = {}
         self._config = config
         self._host = host
-        self._marker = config.store_path_root_dir / _MARKER
+        self._marker = config.store_path_root_dir / HAS_SLAVES
         self.had_slaves = host.disk.exists(self._marker)
         self._waiting: deque[_Waiting] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self.waiting_count = 0
+        self._changed = asyncio.Event()
 
     def has(self, slave: str, pos: int) -> None:
         """A slave has the log up to `pos`."""
@@ -69,11 +70,21 @@ class Copies:
             with suppress(OSError):  # then a restarted master waits for its first slave again
                 self._host.disk.close(self._host.disk.open(self._marker, create=True))
         self.held[slave] = pos
+        self._changed.set()
         self._settle()
 
     def lost(self, slave: str) -> None:
         """A slave is no longer connected."""
         self.held.pop(slave, None)
+        self._changed.set()
+
+    async def wait_for_all(self, end: int, timeout_s: float) -> None:
+        """Wait until all connected slaves have the log up to `end`, or the time has passed."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while any(held < end for held in self.held.values()):
+                    self._changed.clear()
+                    await self._changed.wait()
 
     def is_near(self, pos: int, end: int) -> bool:
         """Whether senders wait for a slave that has the log up to `pos`."""

@@ -4,7 +4,8 @@ Invariants: each record is dispatched once, and only when it may be visible; a r
 offset of its queue, or the node stops. Only while a start processes existing records, and at a
 slave, may a queue start again at 0: upstream does that for a topic that was deleted and created
 again, and the log has the records of both. Any other offset means that the queues are wrong, unless
-they are rebuilt from the whole log.
+they are rebuilt from the whole log. A queue without local records continues behind its carried
+messages, or at any later offset.
 """
 
 import asyncio
@@ -18,15 +19,17 @@ from ledgermq.base.override import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
+from ledgermq.broker.log.stored_message import MAX_BODY_AT, body_span
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.queue_batches import QueueBatch, QueueKey, read_record_batches
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.queues.tags_codes import TagsCodes, delivery_ms, is_queued
+from ledgermq.broker.retention.parcels.format import DamagedParcelError, decode_directory
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.topics import topic_name_problem
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.message.record import RecordPeek, peek_record
-from ledgermq.remoting.names import SCHEDULE_TOPIC
+from ledgermq.remoting.names import PARCEL_TOPIC, SCHEDULE_TOPIC
 
 from . import scan
 from .commit_log import CommitLog
@@ -34,6 +37,7 @@ from .places import Places
 
 log = logging.getLogger(__name__)
 
+_PARCEL_TOPIC = PARCEL_TOPIC.encode()
 _PROGRESS_S = 2.0
 # Most units of all queues that wait in memory for a write during a start.
 _WAITING_UNITS = 500_000
@@ -193,7 +197,10 @@ class StandaloneDispatcher(Dispatched):
         data = data[self.applied - start :]
         pos = self.applied
         for at, size in scan.walk(data, pos):
-            self._place(pos + at, peek_record(data, at), arrivals)
+            self._place(pos + at, peek := peek_record(data, at), arrivals)
+            if peek.topic == _PARCEL_TOPIC and self._may_be_foreign:
+                start_of_body, end_of_body = body_span(data[at : at + MAX_BODY_AT])
+                self._follow_parcel(pos + at, data[at + start_of_body : at + end_of_body])
             self.applied = pos + at + size
         if self.applied == start:
             raise self._log.damaged(start, "no record begins here")
@@ -215,7 +222,9 @@ class StandaloneDispatcher(Dispatched):
         topic, queue_id = key
         if topic == SCHEDULE_TOPIC or batch.log_index < self._deleted(topic):
             return False
-        if self._may_be_foreign and not self._is_valid_queue(topic, queue_id):
+        if self._may_be_foreign and (
+            topic == PARCEL_TOPIC or not self._is_valid_queue(topic, queue_id)
+        ):
             return False
         queue = self.queues.find(topic, queue_id)
         return batch.queue_offset == (queue.max_offset if queue is not None else 0)
@@ -233,6 +242,9 @@ class StandaloneDispatcher(Dispatched):
         queue = self.queues.get(topic, peek.queue_id)
         if peek.queue_offset != queue.max_offset:
             self._restart_queue(queue, pos, peek.queue_offset)
+            if topic == PARCEL_TOPIC:  # the catalog starts from scratch with a new queue
+                self.queues.detach(topic)
+                self.queues.reset(queue := self.queues.get(topic, 0), peek.queue_offset)
         if topic == SCHEDULE_TOPIC:
             code = delivery_ms(peek.properties, peek.store_timestamp_ms, self._delay_levels_ms)
         else:
@@ -240,6 +252,17 @@ class StandaloneDispatcher(Dispatched):
         self.queues.append(queue, pos, peek.size, code)
         self.units += 1
         arrivals.setdefault((topic, peek.queue_id), []).append(code)
+
+    def _follow_parcel(self, pos: int, body: bytes) -> None:
+        """Let the queues without local records continue behind their messages in a parcel."""
+        with suppress(DamagedParcelError):  # the catalog reports it
+            for run, _ in decode_directory(body).runs:
+                if pos >= self._deleted(run.topic) and self._is_valid_queue(
+                    run.topic, run.queue_id
+                ):
+                    queue = self.queues.get(run.topic, run.queue_id)
+                    if queue.min_offset == queue.max_offset < run.first + run.number:
+                        self.queues.reset(queue, run.first + run.number)
 
     @property
     def _may_be_foreign(self) -> bool:
@@ -263,7 +286,7 @@ class StandaloneDispatcher(Dispatched):
         )
         if not self._may_be_foreign:
             raise StorageError(f"{what}. Start this broker again: it checks its queues")
-        if queue.max_offset == 0 and (self._is_whole or self._copies):
+        if queue.min_offset == queue.max_offset < offset and (self._is_whole or self._copies):
             pass  # the records before it were removed
         elif offset == 0:
             log.warning("%s: its topic was deleted and made again", what)

@@ -77,6 +77,7 @@ class StandaloneKeeper(KeeperBase):
         self._saved_units = self._synced_units = dispatcher.units
         self._saved_s = self._synced_s = 0.0
         self._start_unsaved = True
+        self._trimmed_pos = commit_log.begin_pos
         self._is_awaited = False
         self._pause_s = config.delete_consume_queue_files_interval_ms / 1000
         # Held while queue files are removed, one after the other.
@@ -160,8 +161,7 @@ class StandaloneKeeper(KeeperBase):
         start must not look for removed units. Files are removed one by one, with a pause of
         `deleteConsumeQueueFilesInterval`.
         """
-        async with self._busy:
-            await trim(self._queues, self._log.begin_pos)
+        await self.trim_bounds()
         async with self._trimming:
             async with self._busy:
                 gone = await self._queues.files_below()
@@ -175,9 +175,26 @@ class StandaloneKeeper(KeeperBase):
                 await self._queues.remove_file(queue, path)
                 await self._pause(self._pause_s)
 
+    async def trim_bounds(self) -> None:
+        """Let all queues begin where the log does."""
+        if self._trimmed_pos < self._log.begin_pos:
+            async with self._busy:
+                if self._trimmed_pos < (pos := self._log.begin_pos):
+                    await trim(self._queues, pos)
+                    self._trimmed_pos = pos
+
     def held(self) -> AbstractAsyncContextManager[None]:
         """A context in which the keeper writes, saves and removes nothing."""
         return self._busy
+
+
+async def empty_older(queues: ConsumeQueues, topic: str, pos: int, begin_pos: int) -> None:
+    """Let the queues of a topic that was deleted at `pos` begin again, unless they have already."""
+    await queues.empty_older(topic, pos)
+    if pos > begin_pos:  # the log has all messages of the new topic
+        for _, queue in queues.of_topic(topic):
+            if queue.min_offset == queue.max_offset > 0:
+                queues.reset(queue, 0)
 
 
 async def trim(queues: ConsumeQueues, begin_pos: int) -> None:

@@ -30,7 +30,7 @@ from ledgermq.broker.state.parts.users import UserOp
 from ledgermq.broker.state.service import Event
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.broker.state.stats import BrokerStats
-from ledgermq.broker.state.topics import check_new_topic
+from ledgermq.broker.state.topics import check_new_topic, parcel_topic
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -200,6 +200,17 @@ class StandaloneNode(BrokerNode):
     async def create_topic(self, config: TopicConfig) -> None:
         check_new_topic(config.topic_name)
         await self._change_topics(TopicCreate(config=config))
+
+    async def begin_parcels(self) -> None:
+        """Let older releases refuse this store, and then let the log take parcels.
+
+        Raises:
+            PeerError: the disk is full, or has failed.
+        """
+        if not self.metadata.has_parcels:
+            self._tables.users.has_parcels = True
+            await self._saved(self._tables.users.save())
+            self._apply(TopicCreate(config=parcel_topic()))
 
     async def _change_topics(self, op: TopicPut | TopicCreate) -> None:
         self._require_ready()

@@ -17,15 +17,15 @@ from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.parts.groups import OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
-from ledgermq.broker.state.topics import system_topics
+from ledgermq.broker.state.topics import parcel_topic, system_topics
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.names import PERM_RW, SCHEDULE_GROUP, SCHEDULE_TOPIC
+from ledgermq.remoting.names import PARCEL_TOPIC, PERM_RW, SCHEDULE_GROUP, SCHEDULE_TOPIC
 
 from .commit_log import CommitLog
 from .dispatch import StandaloneDispatcher, WrongQueuesError
-from .keeper import trim
+from .keeper import empty_older, trim
 from .queue_state import QueueState, rows_in
 from .tables import Tables
 
@@ -204,7 +204,7 @@ class Startup:
                 await self._queues.remove_topic(name)
             else:
                 # A slave may have learned of the deletion after it had saved later bounds.
-                await self._queues.empty_older(name, end)
+                await empty_older(self._queues, name, end, self._log.begin_pos)
 
     async def _created_again(self, pos: int) -> set[str]:
         """Topics without settings that have messages from after their deletion and before `pos`.
@@ -283,6 +283,8 @@ class Startup:
         for row in [] if self._config.is_slave else self._queues.rows():
             found[row.topic] = max(found.get(row.topic, 0), row.queue_id + 1)
         wanted = {t.topic_name: t for t in system_topics(self._config)}
+        if PARCEL_TOPIC in self._queues.by_topic:  # an operator may have removed the users' file
+            wanted[PARCEL_TOPIC], self._tables.users.has_parcels = parcel_topic(), True
         for name, count in found.items():
             if name not in self._metadata.topics and name not in wanted:
                 log.warning(

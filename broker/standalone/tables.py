@@ -23,11 +23,13 @@ from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.row_journal import RowJournal
 from ledgermq.broker.state.stale_marks import MarkRow
 from ledgermq.broker.state.table_file import TableFile, metadata_files
+from ledgermq.broker.state.topics import parcel_topic
 from ledgermq.dledger.disk import Disk, read_file
 from ledgermq.dledger.errors import CallerError, DiskFullError
 from ledgermq.dledger.store.segments import translated_error, translated_errors
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
+from ledgermq.remoting.names import PARCEL_TOPIC
 
 from .user_file import UserFile
 
@@ -162,6 +164,8 @@ class Tables:
         groups, group_version, files.groups.more = self._read(files.groups, _groups, warnings)
         topic_count, new_topics = _read_new(self._new_topics, topic_version, TopicConfig)
         topics |= {topic.topic_name: topic for topic in new_topics}
+        if self.users.has_parcels:
+            topics[PARCEL_TOPIC] = parcel_topic()
         group_count, new_groups = _read_new(
             self._new_groups, group_version, SubscriptionGroupConfig
         )

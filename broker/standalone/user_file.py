@@ -21,21 +21,30 @@ from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.remoting.acl.users import User
 
+_NAME: Final = f"users{PRIVATE_SUFFIX}"
 _VERSION: Final = 2
 _WITHOUT_RECORDS: Final = 1
+# The content is that of `_VERSION`, and the log may have parcels. 0.9.0 would skip their messages.
+# Of the files that a backup has, it refuses only this one for its version before it opens the log.
+_WITH_PARCELS: Final = 3
 _CRC_BYTES: Final = 4
 _Content = tuple[list[User], list[UserRecord]]
 
 
 class UserFile:
-    """The file: a version byte, [users without versions, records] in MessagePack, a CRC-32."""
+    """The file: a version byte, [users without versions, records] in MessagePack, a CRC-32.
+
+    Attributes:
+        has_parcels: the store may have parcels; `save` records it, and it never ends.
+    """
 
     def __init__(self, folder: Path, metadata: Metadata, disk: Disk, threads: Executor) -> None:
-        self._path = folder / f"users{PRIVATE_SUFFIX}"
+        self._path = folder / _NAME
         self._store = metadata.user_store
         self._disk = disk
         self._threads = threads
-        self._saved_changes = 0
+        self.has_parcels = False
+        self._saved = 0, False
         self._saves = SingleFlight(self._save)
 
     def load(self) -> None:
@@ -55,17 +64,18 @@ class UserFile:
                 f"{self._path} is damaged. Restore a copy, or remove it: the broker then takes the"
                 " users from the other brokers of its cluster"
             )
-        if content[0] not in (_WITHOUT_RECORDS, _VERSION):
+        if content[0] not in (_WITHOUT_RECORDS, _VERSION, _WITH_PARCELS):
             raise CallerError(
-                f"{self._path} has version {content[0]}; this program knows version {_VERSION}."
-                " Install the newer ledgermq that wrote it"
+                f"{self._path} has version {content[0]}; this program knows version"
+                f" {_WITH_PARCELS}. Install the newer ledgermq that wrote it"
             )
         decode = partial(msgspec.msgpack.decode, content[1:])
         if content[0] == _WITHOUT_RECORDS:
             self._store.restore(decode(type=list[User]), [])
         else:
             self._store.restore(*decode(type=_Content))
-        self._saved_changes = self._store.changes
+        self.has_parcels = content[0] == _WITH_PARCELS
+        self._saved = self._store.changes, self.has_parcels
 
     async def save(self) -> None:
         """Write the users if they have changed.
@@ -77,17 +87,24 @@ class UserFile:
         await self._saves.run()
 
     async def _save(self) -> None:
-        changes = self._store.changes
-        if changes != self._saved_changes:
+        state = self._store.changes, self.has_parcels
+        if state != self._saved:
             users = self._store.unversioned(), list(self._store.records.values())
             await asyncio.get_running_loop().run_in_executor(self._threads, self._write, users)
-            self._saved_changes = changes
+            self._saved = state
 
     def _write(self, users: _Content) -> None:
         with translated_errors(self._path, "write"):
             ensure_folder(self._disk, self._path.parent)
-            content = bytes((_VERSION,)) + msgspec.msgpack.encode(users)
+            version = _WITH_PARCELS if self.has_parcels else _VERSION
+            content = bytes((version,)) + msgspec.msgpack.encode(users)
             replace_file(self._disk, self._path, _with_crc(content))
+
+
+def has_parcels(folder: Path, disk: Disk) -> bool:
+    """Return `UserFile.has_parcels` of the store with this folder `config`."""
+    with translated_errors(folder / _NAME, "read"):
+        return (read_file(disk, folder / _NAME) or b"").startswith(bytes((_WITH_PARCELS,)))
 
 
 def _with_crc(content: bytes) -> bytes:

@@ -12,7 +12,14 @@ from typing import Final, NamedTuple
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.latency import Histogram
-from ledgermq.remoting.names import DLQ_PREFIX, RECALL_TOPIC, RETRY_PREFIX, TOOLS_GROUP, TRACE_TOPIC
+from ledgermq.remoting.names import (
+    DLQ_PREFIX,
+    PARCEL_TOPIC,
+    RECALL_TOPIC,
+    RETRY_PREFIX,
+    TOOLS_GROUP,
+    TRACE_TOPIC,
+)
 
 # What clients send to these topics is about other messages, or repeats them.
 _NOT_FROM_USERS = (RETRY_PREFIX, DLQ_PREFIX, RECALL_TOPIC, TRACE_TOPIC)
@@ -197,6 +204,8 @@ class BrokerStats:
             self.put.total += count
             self.put_bytes.total += size_bytes
             self._sent.add("", count)
+        elif topic == PARCEL_TOPIC:
+            return
         self.topic_puts.add(topic, count)
         self.topic_put_bytes.add(topic, size_bytes)
 

@@ -90,7 +90,12 @@ def back_up(
                 _copy(path, part / name)
             copied = {path.name for path in _log_files(part / log_name)}
             rest = [path for path in _log_files(log) if path.name not in copied]
-            _copy_log(rest, part / log_name, report)
+            if not _copy_log(rest, part / log_name, report):
+                # Its unread and delayed messages were copied to the log behind the backup's end.
+                raise CallerError(
+                    f"the broker has removed a file of {log} before the backup had it. Repeat the"
+                    " command when fewer messages are sent, or with a faster disk"
+                )
         check_mark()
         if config.in_group:
             _forget_promises(part)
@@ -260,8 +265,8 @@ def unfence(folder: Path) -> None:
 # --- copying --------------------------------------------------------------------------------------
 
 
-def _copy_log(files: list[Path], target: Path, report: Report) -> None:
-    """Copy log files, the newest first: a running broker removes the oldest ones."""
+def _copy_log(files: list[Path], target: Path, report: Report) -> bool:
+    """Copy log files, the newest first; False: a running broker has removed the oldest ones."""
     ensure_folder(_DISK, target)
     for n, path in enumerate(reversed(files), 1):
         report(f"log file {n} of {len(files)}: {path}")
@@ -269,7 +274,8 @@ def _copy_log(files: list[Path], target: Path, report: Report) -> None:
         if not path.exists():
             # The copy may lack its end, and all older files are gone.
             _DISK.remove(target / path.name)
-            return
+            return False
+    return True
 
 
 def _copy(source: Path, target: Path) -> None:

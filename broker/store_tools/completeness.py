@@ -46,7 +46,7 @@ def refuse_uncompared(reason: str) -> NoReturn:
 def refuse_early_removal(others: Sequence[Committed]) -> NoReturn:
     """Raise the CallerError for a store with the mark of `EarlyRemoval`."""
     raise CallerError(
-        "this node has removed log files on a full disk before it had the copies of their kept and"
-        f" delayed messages. Back up {_best(others)}, or free space here and let this node catch"
-        f" up. {_FORCE}"
+        "this node has removed log files on a full disk before it had the copies of their unread"
+        f" and delayed messages. Back up {_best(others)}, or free space here and let this node"
+        f" catch up. {_FORCE}"
     )

@@ -4,6 +4,7 @@ The log has the same layout in both programs, so its files are copied. Java buil
 every message of the log. Therefore the copy marks the messages of deleted topics and of ledgermq's
 internal topics as rolled back. Pending timer messages and unacknowledged pops of the internal
 topics are appended to the log in Java's format. Topics, groups and offsets become files.
+Parcels are unpacked and erased; see `carried.py`.
 """
 
 import shutil
@@ -22,6 +23,7 @@ from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.broker.queues.consume_queue import unpack_units
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.standalone.user_file import has_parcels
 from ledgermq.broker.state import config_json, topics
 from ledgermq.broker.state.hidden_rows import QUEUE_IDS
 from ledgermq.broker.state.metadata import Metadata
@@ -42,6 +44,7 @@ from ledgermq.remoting.message.record import decode_record
 from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.names import (
     INTERNAL_TOPIC,
+    PARCEL_TOPIC,
     POP_TOPIC,
     RECALL_TOPIC,
     REVIVE_PREFIX,
@@ -52,13 +55,14 @@ from ledgermq.remoting.names import (
 )
 
 from .backup import Report, back_up, stopped
+from .carried import Carried
 from .log_files import LogFiles
 from .node_log import NodeLog
 from .request_modes import mode_table
 from .waiting import Waiting
 
 _DISK: Final = OsDisk()
-_OWN_TOPICS: Final = frozenset({INTERNAL_TOPIC, WHEEL_TOPIC, RECALL_TOPIC, POP_TOPIC})
+_OWN_TOPICS: Final = frozenset({INTERNAL_TOPIC, WHEEL_TOPIC, RECALL_TOPIC, POP_TOPIC, PARCEL_TOPIC})
 # Last byte of a record's system flag. Source: docs/internals/upstream/message-format.md §1.
 _FLAG_AT: Final = 39
 _BODY_CRC_AT: Final = 8
@@ -86,7 +90,14 @@ def write_java_store(configs: Sequence[BrokerConfig], folder: Path, report: Repo
         DiskFullError: the disk is full.
         StorageError: a disk failed.
     """
-    if not all(config.in_group for config in configs):
+    for config in (config for config in configs if not config.in_group):
+        if has_parcels(config.store_path_root_dir / "config", _DISK):
+            raise CallerError(
+                "the broker has no group, and has carried unread messages to the end of its log. A"
+                " Java master would open this store, and skip those messages. Migrate its topics"
+                " online: ledgermq move. Or let all consumer groups catch up, and start the Java"
+                " broker with an empty store"
+            )
         raise CallerError(
             "the broker has no group, and its store is one that a Java master opens as it is: stop"
             " it, and start the Java broker on it"
@@ -126,8 +137,10 @@ def _convert(config: BrokerConfig, copy: Path, report: Report) -> None:
     )
     try:
         log = NodeLog(ledger, snapshot)
-        waiting = Waiting(log)
-        ends = _convert_log(config, ledger, log, waiting)
+        carried = Carried(log)
+        waiting = Waiting(log, carried)
+        ends = _convert_log(config, ledger, log, waiting, carried)
+        offsets = {key: carried.java_offset(key[1:], n) for key, n in waiting.offsets.items()}
         last = ledger.end_index
         if count := len(log.metadata.users):
             report(
@@ -147,24 +160,30 @@ def _convert(config: BrokerConfig, copy: Path, report: Report) -> None:
     replace_file(_DISK, node / "currterm", f"currTerm={term}\nvoteLeader=\n".encode())
     marks = f"committedIndex={last}\nendIndex={last}\n"
     replace_file(_DISK, node / "checkpoint", marks.encode())
-    _write_tables(copy / "config", log.metadata, waiting.offsets, ends)
+    _write_tables(copy / "config", log.metadata, offsets, ends)
     # Without this file RocketMQ 5 would not build its queues: it means that the broker was killed.
     replace_file(_DISK, copy / "abort", b"")
 
 
-def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Waiting) -> Ends:
+def _convert_log(
+    config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Waiting, carried: Carried
+) -> Ends:
     """Mark unneeded messages as rolled back, append pending ones; return the queues' ends."""
     ends: Ends = {}
     unneeded: list[bytes] = []
-    internal: list[bytes] = []
+    erased: list[bytes] = []
     for part in log.parts():
         waiting.add(part)
-        if part.queue[0] == INTERNAL_TOPIC:
-            internal.append(part.batch.units)
+        carried.add(part)
+        if part.queue[0] in (INTERNAL_TOPIC, PARCEL_TOPIC):
+            erased.append(part.batch.units)
         if part.queue[0] in _OWN_TOPICS or not log.holds(part):
             unneeded.append(part.batch.units)
         else:
             ends[part.queue] = part.batch.queue_offset + len(part.batch.tags_codes)
+    ends = carried.ends() | ends
+    carried.write_before(ledger.begin, ledger.data.folder, ledger.data.segment_bytes)
+    _DISK.sync_folder(ledger.data.folder)
     ledger.data.clear_after(ledger.end_pos)
     ledger.data.drop_from(ledger.end_pos + -ledger.end_pos % ledger.data.segment_bytes)
     ledger.has_leftovers = False
@@ -174,17 +193,18 @@ def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Wa
     for pos, _, _ in chain.from_iterable(map(unpack_units, unneeded)):
         flag = ledger.data.read(pos + _FLAG_AT, 1)[0] | SysFlag.TRANSACTION_ROLLBACK
         ledger.data.write(pos + _FLAG_AT, bytes([flag]))
-    for pos, size, _ in chain.from_iterable(map(unpack_units, internal)):
-        _erase_password(ledger, pos, size)
+    for pos, size, _ in chain.from_iterable(map(unpack_units, erased)):
+        _erase_body(ledger, pos, size)
     ledger.sync()
     return ends
 
 
-def _erase_password(ledger: Ledger, pos: int, size: int) -> None:
-    """Zero the body of a record that stores a user: Java serves any record by its offset."""
+def _erase_body(ledger: Ledger, pos: int, size: int) -> None:
+    """Zero the body of a parcel, or of a user's record: Java serves any record by its offset."""
     record = ledger.data.read(pos, size)
-    body = decode_record(record).body
-    if isinstance(decode_op(NONE, body), UserPut | UserMerge):
+    message = decode_record(record)
+    body = message.body
+    if message.topic == PARCEL_TOPIC or isinstance(decode_op(NONE, body), UserPut | UserMerge):
         zeros = bytes(len(body))
         ledger.data.write(pos + record.index(body), zeros)
         ledger.data.write(pos + _BODY_CRC_AT, (crc32(zeros) & 0x7FFFFFFF).to_bytes(4))

@@ -14,7 +14,13 @@ from ledgermq.remoting.bodies.group import (
     SubscriptionGroupTable,
 )
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
-from ledgermq.remoting.names import INTERNAL_TOPIC, SCHEDULE_GROUP, SCHEDULE_TOPIC, TIMER_TOPIC
+from ledgermq.remoting.names import (
+    INTERNAL_TOPIC,
+    PARCEL_TOPIC,
+    SCHEDULE_GROUP,
+    SCHEDULE_TOPIC,
+    TIMER_TOPIC,
+)
 
 from .java_store import JavaStore, QueueFiles
 from .request_modes import RequestModeTable, mode_offsets
@@ -48,6 +54,7 @@ class JavaTables:
             known = found.setdefault(queue.topic, topics.new_one_queue_topic(queue.topic))
             known.read_queue_nums = max(known.read_queue_nums, queue.queue_id + 1)
         found.pop(INTERNAL_TOPIC, None)
+        found.pop(PARCEL_TOPIC, None)
         return [(self._first_index(queues[name]), found[name]) for name in sorted(found)]
 
     def _first_index(self, queues: list[QueueFiles]) -> int:
