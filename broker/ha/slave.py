@@ -224,7 +224,8 @@ class Follower:
             end = 0
             for pos, part in parts.feed(data):
                 for records in incoming.feed(pos, part):
-                    await self._slave.copy(records)
+                    await self._slave.before_copy(records)
+                    self._slave.copy(records)
                     end = START.unpack_from(records)[2] + len(records)
                 if self._writer is None and incoming.is_compared:
                     self._writer = writer
