@@ -275,6 +275,23 @@ async def test_an_old_slave_is_refused_after_the_first_parcel(both: Pair) -> Non
     assert "Install the master's release" in reason
 
 
+@pytest.mark.thorough
+async def test_a_slave_that_has_got_no_record_starts_again(both: Pair) -> None:
+    master, slave = both.master, both.slave
+    bodies = await with_backlog(master)
+    await carried(master)
+    server = service_of(master.app, Replication).server
+    assert server is not None
+    await server.close()
+    await slave.start(**CARRYING)
+    await until(lambda: slave.master.begin_pos, what="the master's begin")
+    await slave.stop()
+    await master.restart()
+    await slave.start()
+    await copied(both)
+    assert await served(slave) == bodies
+
+
 def damage(master: StandaloneBroker, pos: int) -> None:
     with (master.folder / "commitlog" / f"{pos - pos % FILE_BYTES:020d}").open("r+b") as file:
         file.seek(pos % FILE_BYTES)
