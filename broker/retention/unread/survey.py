@@ -6,7 +6,7 @@ The offsets are in memory, and each queue is measured once for all its groups. N
 import math
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
@@ -31,6 +31,10 @@ from ledgermq.remoting.bodies.health import Cause
 
 from .holders import Holders, Part
 from .queue_sizes import QueueSizes
+
+_QUEUES_AT_ONCE: Final = 16
+# The offset from which messages outlast their files, where that does not depend on their age.
+_FIRM_FROM: Final = {Strength.AGAIN: 1 << 62, Strength.KEPT: 0}
 
 WaitingQueues = Callable[[], Awaitable[Iterable[WaitingQueue]]]
 
@@ -93,20 +97,20 @@ class HoldSurvey:
 
     async def _add_up(self, by_queue: dict[QueueKey, list[Part]], scope: Scope) -> Unread:
         spans = defaultdict[tuple[str, Strength], list[tuple[_Span, _Span]]](list)
-        lags = defaultdict[tuple[str, Strength], Counter[str]](Counter)
+        lags = defaultdict[tuple[str, Strength], dict[str, int]](dict)
         sizes, firsts, helpers = Counter[str](), dict[QueueKey, int](), set[str]()
-        for key, parts in by_queue.items():
-            await budget.pause()
+        for number, (key, parts) in enumerate(by_queue.items()):
+            if not number % _QUEUES_AT_ONCE:
+                await budget.pause()
             topic, end, lowest = key[0], self._reader.max_offset(*key), dict[Strength, int]()
             for _, first, strength, group in parts:
                 lowest[strength] = min(first, lowest.get(strength, first))
                 if group:
-                    lags[topic, strength][group] += end - first
+                    by_group = lags[topic, strength]
+                    by_group[group] = by_group.get(group, 0) + end - first
             young, size = await self._first_young(key, scope), 0
-            # Where the messages begin that outlast their files, apart from the holder's offset.
-            starts = {Strength.AGAIN: 1 << 62, Strength.KEPT: 0}
             for strength, first in lowest.items():
-                start = max(first, starts.get(strength, young))
+                start = max(first, _FIRM_FROM.get(strength, young))
                 whole = await self._span(key, first, scope)
                 firm = whole if start == first else await self._span(key, start, scope)
                 if whole.number:
@@ -130,9 +134,12 @@ class HoldSurvey:
         return Unread(holds, +sizes, firsts, Waiting(), scope.unkept_pos, helpers)
 
     async def _first_young(self, key: QueueKey, scope: Scope) -> int:
-        for piece in self._engine.parcels.carried(key):
-            if piece.run.last_ms > scope.old_ms:
+        parcels = self._engine.parcels
+        if has_pieces := parcels.catalog.pieces(key):
+            for piece in (p for p in parcels.carried(key) if p.run.last_ms > scope.old_ms):
                 return piece.start
+        if not (has_pieces or scope.young_pos):
+            return 0
         return await self._sizes.offset_from(self._reader.queue(*key), scope.young_pos)
 
     async def _first_behind(self, key: QueueKey, pos: int) -> int:
@@ -149,12 +156,14 @@ class HoldSurvey:
             for piece in (p for p in self._engine.parcels.carried(key, first) if p.pos >= from_pos):
                 pos, number = min(pos, piece.parcel.pos), number + piece.stop - piece.start
                 size += piece.size
-        first = max(first, await self._sizes.offset_from(queue, scope.unkept_pos))
-        if (count := queue.max_offset - first) > 0:
-            pos, number = min(pos, await self._sizes.position(queue, first)), number + count
-            overhead = max(self._engine.node.records.header_bytes, RECORD_OVERHEAD)
-            size += await self._sizes.record_bytes(queue, first) + count * overhead
-        return _Span(pos, size, number)
+            first = queue.min_offset
+        if scope.unkept_pos:
+            first = max(first, await self._sizes.offset_from(queue, scope.unkept_pos))
+        if (count := queue.max_offset - first) <= 0:
+            return _Span(pos, size, number)
+        local_pos, local_size = await self._sizes.measure(queue, first)
+        overhead = max(self._engine.node.records.header_bytes, RECORD_OVERHEAD)
+        return _Span(min(pos, local_pos), size + local_size + count * overhead, number + count)
 
     async def _waiting(self, queues: Iterable[WaitingQueue]) -> Waiting:
         number = size = deliveries = 0
