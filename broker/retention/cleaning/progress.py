@@ -7,8 +7,6 @@ _ASSUMED_RATE, _MEASURED_BYTES = 50e6, 8 << 20
 _SAMPLE_MS: Final = 500
 # The time from a carried file to the space that it frees.
 _REMOVAL_S: Final = 0.5
-# A removal is futile if its copies take this share of the file.
-_FUTILE_SHARE: Final = 31 / 32
 
 
 class Progress:
@@ -25,7 +23,9 @@ class Progress:
         # The rate of all other appends, and their total at the last sample, with its time.
         self._append_rate = 0.0
         self._sample: tuple[int, int] | None = None
-        self._futile_bytes = self.waste = 0
+        # In the present pass: the bytes of the files and of their copies, and the most unread ones.
+        self._pass = 0, 0, 0
+        self.waste = 0
 
     def growth(self, end_pos: int, now_ms: int) -> float:
         """Return `Measurements.growth` for a log with this end."""
@@ -51,8 +51,8 @@ class Progress:
             self._carry_rate = size * 1000 / max(took_ms, 1)
 
     def copied(self, size: int, log_bytes: int, moved: int) -> None:
-        """Record all copies out of a file; after a futile pass of the whole log, the rest waits."""
-        is_futile = size >= _FUTILE_SHARE * self._file_bytes
-        self._futile_bytes, self.waste = is_futile * (self._futile_bytes + self._file_bytes), 0
-        if self._futile_bytes > log_bytes:
-            self._futile_bytes, self.waste = 0, max(log_bytes - size - moved, 0)
+        """Record all copies out of a file. A pass over the whole log shows what they really take."""
+        freed, copied, most = self._pass
+        self._pass = freed, copied, most = freed + self._file_bytes, copied + size, max(most, moved)
+        if freed >= log_bytes:
+            self._pass, self.waste = (0, 0, 0), max(copied * log_bytes // freed - most, 0)
