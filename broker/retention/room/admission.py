@@ -55,10 +55,11 @@ def last_bytes(size: int, file_bytes: int) -> int:
 def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]:
     """Return the free bytes that each kind needs; the percentages are those of the defaults."""
     limits, work, last = disk.limits, demands.work, last_bytes(disk.size, file_bytes)
-    notes = max(limits.copies + last, work * 9 / 8) if demands.is_rationed else 0
+    kept = last / 2 if work else 0  # copies leave it too
+    notes = max(limits.copies + last, kept + work * 9 / 8) if demands.is_rationed else 0
     return {
-        Append.SEND: max(limits.full + demands.reserved, work * 11 / 8),  # 10%
-        Append.COPY: max((3 * limits.copies + limits.full) / 4, work * 10 / 8),  # 4%
+        Append.SEND: max(limits.full + demands.reserved, kept + work * 11 / 8),  # 10%
+        Append.COPY: max((3 * limits.copies + limits.full) / 4, kept + work * 10 / 8),  # 4%
         Append.NOTE: max(notes, last / 2),  # 2%
         Append.RELEASE: max(notes and limits.copies / 2, last / 2),  # 1%
         Append.RESCUE: last / 2,

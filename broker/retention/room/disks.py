@@ -82,6 +82,12 @@ def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:
     return disks
 
 
+def without_other_files(disks: Sequence[Disk]) -> list[Disk]:
+    """Return the disks with only those other files that all responding nodes have."""
+    common = min(max(disk.size - disk.space, 0) for disk in disks if disk.is_up)
+    return [d._replace(space=max(d.size - common, d.space), is_futile=False) for d in disks]
+
+
 def of_majority(values: Sequence[float], quorum: int) -> float:
     """Return the value that a majority reaches; the lowest one if fewer nodes respond."""
     return sorted(values, reverse=True)[:quorum][-1]

@@ -20,7 +20,7 @@ from ledgermq.dledger.store.segments import Segments
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
 
 from .admission import CLEANING_ROOM, Append, floors, highest_taken, last_bytes
-from .disks import Disk, Measured, divide, of_majority
+from .disks import Disk, Measured, divide, of_majority, without_other_files
 from .holds import Unread, refusal_text
 from .limits import DiskLimits, DiskUse, bytes_text, full_text
 from .pacer import Pacer
@@ -150,7 +150,10 @@ class DiskGauge:
 
     def pop_refusal(self, group: str) -> str | None:
         """Why a consumer group may neither pop messages nor renew leases; None if it may."""
-        return self.refusal(Append.RESCUE if group in self.unread.helpers else Append.NOTE)
+        helpers = self.unread.helpers
+        # The first consumer of a topic holds nothing yet, so it may be that of any group.
+        kind = Append.RELEASE if "" in helpers else Append.NOTE
+        return self.refusal(Append.RESCUE if group in helpers else kind)
 
     def retry_refusal(self, group: str, *topics: str) -> str | None:
         """Why a group's retry or dead letter is refused; None if it is not.
@@ -200,10 +203,23 @@ class DiskGauge:
             found.append((free - floor, max(cleaning - floor, 0)))
         return found
 
-    def _free(self) -> list[tuple[Disk, int]]:
+    def slack(self) -> float:
+        """Return the bytes of sends that this disk and those of a majority take.
+
+        While files are being removed, senders also wait for the smallest disk. Otherwise they would
+        fill it, and the group would stop when it needs that node.
+        """
+        margins, action = [margin for margin, _ in self.margins()], self.action
+        found = [margins[0], of_majority(margins, self.quorum)]
+        if action.files and not action.blocking:
+            for disk, free in self._free(without_other_files(self.disks)):
+                found.append(free - floors(disk, action.demands, self._file_bytes)[Append.SEND])
+        return min(found)
+
+    def _free(self, disks: Sequence[Disk] = ()) -> list[tuple[Disk, int]]:
         begin_pos, end_pos = self.measured.begin_pos, self.end_pos
         log_bytes = end_pos - begin_pos - self.in_transit(begin_pos)
-        return [(disk, disk.space - log_bytes) for disk in self.disks if disk.is_up]
+        return [(disk, disk.space - log_bytes) for disk in disks or self.disks if disk.is_up]
 
     # --- what tools show ----------------------------------------------------------------------
 
@@ -328,6 +344,8 @@ class DiskGauge:
         demands, file_bytes = self.action.demands, self._file_bytes
         taken = [highest_taken(free, floors(d, demands, file_bytes)) for d, free in self._free()]
         self._highest = Append(int(min(taken[0], of_majority(taken, self.quorum))))
+        if self.slack() < 0:
+            self._highest = min(self._highest, Append.COPY)
         step = _SHARE_OF_ROOM * min(margin - gap for margin, gap in self.margins())
         step = min(step, file_bytes, SURVEY_SHARE * min(disk.size for disk in self.disks))
         least = min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES, self.use.free / 4)
