@@ -1,8 +1,9 @@
 """The connections of the simulated clients: real frames over the simulated network."""
 
 import asyncio
+from collections.abc import Coroutine
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.remoting.acl.credentials import Credentials
@@ -10,6 +11,7 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.registry import ProcessorRegistry
+from tests.sim.world import Process
 from tests.support.users import SHOP
 
 from .marks import Mark
@@ -68,6 +70,20 @@ class Client:
             self._group.operations["refused"] += 1
             await asyncio.sleep(_PAUSE_S)
         return reply
+
+
+def spawn(
+    group: "Group", process: Process, coroutine: Coroutine[Any, Any, None]
+) -> asyncio.Task[None]:
+    """Start a task of the clients; its error ends the run at once."""
+
+    def ended(task: asyncio.Task[None]) -> None:
+        if error := task.exception():
+            group.fail(error)
+
+    task = process.spawn(coroutine)
+    task.add_done_callback(ended)
+    return task
 
 
 def _leads(member: "Member") -> bool:

@@ -72,7 +72,7 @@ class Clones:
         machine.disk.names, machine.disk.number = deepcopy(disk.names), disk.number
         machine.disk.copies = disk.copies + 1
         config = replace(original.config, broker_ip1=machine.host, bind_address=machine.host)
-        return Member(self._group, machine, config)
+        return Member(self._group, machine, config, self._group.all[0].disk_files)
 
     def _start(self, clones: list[Member], *, bootstrap: bool) -> Member:
         peers = {m.id: (m.machine.host, m.config.raft_address[1]) for m in clones}

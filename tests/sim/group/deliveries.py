@@ -117,6 +117,13 @@ class Deliveries:
                 what = f"{leader.name} removes the unread {sent} after {age_ms} ms"
                 require(is_old, "unread_messages_stay", f"{what}, at {newest[:4]}")
 
+    def skipped(self, member: "Member", place: Place) -> None:
+        """Check that a node passes over no unread message; where they age, it may be too old."""
+        sent = self._sent.get(place.body)
+        if sent is not None and self._group.settings.carries and self._is_missing(sent):
+            is_copied = self._truth.by_body[place.body][-1] is not place
+            require(is_copied, "unread_messages_stay", f"{member.name} skips {sent} at {place[:4]}")
+
     def missing(self) -> list[Sent]:
         """Return the messages that consumers must still receive."""
         return [sent for sent in self._sent.values() if self._is_missing(sent)]
@@ -143,10 +150,13 @@ class Deliveries:
         """Return whether a message is owed, not consumed, and has not expired legitimately."""
         if not sent.owed or sent.consumed or not sent.to.group:
             return False
-        if self._truth.is_stored(self._truth.by_body[sent.body][-1]):
+        newest = self._truth.by_body[sent.body][-1]
+        if sent.to.is_deleted and not self._truth.has_topic_of(newest):
+            return False
+        if self._truth.is_stored(newest):
             return True
         # Delayed and half messages never expire; others do unless their topic keeps them.
-        return sent.to.kept or not self._in_topic(sent)
+        return sent.to.kept or self._group.settings.carries or not self._in_topic(sent)
 
     def _in_topic(self, sent: Sent) -> list[Place]:
         return [p for p in self._truth.by_body.get(sent.body, ()) if p.topic == sent.to.topic]

@@ -66,7 +66,7 @@ class Trouble:
     @property
     def may_damage(self) -> bool:
         """Whether a store may be damaged: all must be intact."""
-        return not self.group.is_replacing and all(m.whole for m in self.group.all)
+        return not self.group.is_replacing and all(m.is_sound for m in self.group.all)
 
     def tell(self, who: str, what: str) -> None:
         """Add a line to the event log."""

@@ -19,9 +19,14 @@ def power_loss(t: Trouble) -> bool:
     sync = t.group.settings.sync_flush
     if not sync and not t.may_damage:
         return False
+    lose_power(t, member)
+    return True
+
+
+def lose_power(t: Trouble, member: "Member") -> None:
+    """Switch a machine off, and start it again later."""
     _lose_power(t, member, t.rng.choice(list(Loss)))
     t.group.start_later(member, SOON_US)
-    return True
 
 
 def _lose_power(t: Trouble, member: "Member", loss: Loss) -> None:

@@ -128,7 +128,11 @@ BEFORE_RIVALS = [
     Found(0x14983B767719, "offsets took the last room of all disks, so no node could lead"),
     Found(0xD1, "simulation: the second survivor of five nodes needs --bootstrap too"),
 ]
+# None of these seeds has the clients of `carrying.py`.
+BEFORE_CARRYING = [
+    *BEFORE_RIVALS,
+]
 # Add a new seed here.
 FOUND = [
-    *BEFORE_RIVALS,
+    *BEFORE_CARRYING,
 ]

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
-from itertools import pairwise
+from itertools import cycle, pairwise
 from random import Random
 from typing import TYPE_CHECKING
 from unittest.mock import patch
@@ -28,7 +28,7 @@ from tests.sim.invariants import ViolationError
 from tests.sim.world import World
 
 from . import archive, retrier
-from .broker import simulated_globals
+from .broker import HOUR_MS, simulated_globals
 from .confirmations import Confirmations
 from .deliveries import Deliveries
 from .expiry import REAL_FILE_TIME, Expiry
@@ -43,10 +43,13 @@ from .rules import Rules
 from .run_settings import RunSettings, has_holds, has_retries
 from .story import Story
 from .tearing import count_dropped_appends
-from .truth import Truth
+from .truth import Incarnation, Truth
 
 if TYPE_CHECKING:
     from ledgermq.dledger.raft.core import RaftCore
+
+# The defaults in real time.
+_NO_AGEING = REAL_FILE_TIME | {"unread_reserved_days": 14 * 3_600_000 // HOUR_MS}
 
 
 class Group:
@@ -79,6 +82,8 @@ class Group:
         self.operations: Counter[str] = Counter()
         self.not_reopened: set[bytes] = set()
         self.looks: Counter[str] = Counter()
+        # Is called before a removal and after a parcel, with the chance that the leader crashes.
+        self.on_carrying: Callable[[float], None] = lambda _chance: None
         self.truth = Truth(self._on_topic, self._on_parcel)
         self.archive = archive.SimArchive(self, patches) if settings.archive else None
         # The stores of the nodes at which a layout was changed.
@@ -107,16 +112,18 @@ class Group:
             "preferred_leader_id": ("n0",) if c.preferred else (),
             "max_pending_send_bytes": 8 << 20,
             "clean_file_forcibly_enable": c.clean_forcibly,
-            **({} if has_holds(self.seed) else {"unread_reserved_days": 0}),
+            **({} if c.carries or has_holds(self.seed) else {"unread_reserved_days": 0}),
             **(CHECKS_USERS if c.signed else {}),
             **(retrier.CONFIG if has_retries(self.seed) else {}),
             **(archive.CONFIG if c.archive else {}),
             **(REAL_FILE_TIME if c.expiry and not c.clients else {}),
+            **(_NO_AGEING if c.carries else {}),
         }
         for machine in machines:
             machine.disk.miss_chance = c.miss_chance
         return {
-            NodeId(m.name): Member(self, m, self._config(m.name, hosts, more)) for m in machines
+            NodeId(m.name): Member(self, m, self._config(m.name, hosts, more), files)
+            for m, files in zip(machines, cycle(c.disk_files), strict=False)
         }
 
     def _config(self, name: str, hosts: dict[str, str], more: dict[str, object]) -> BrokerConfig:
@@ -225,6 +232,13 @@ class Group:
             # All messages of such a run are younger than `fileReservedTime`.
             raise ViolationError("young_messages_stay", f"{name} removes all below {index}")
         self.deliveries.removes(self.members[name], index)
+        self.on_carrying(0.05 * bool(self.marks[Mark.CARRIED]))
+
+    def skipped(self, member: Member, topic: Incarnation, queue_id: int, offsets: range) -> None:
+        """A read at a node has passed over these offsets."""
+        self.promises.skipped(member, topic, queue_id, offsets)
+        for place in self.truth.queue(*topic, queue_id)[offsets.start : offsets.stop]:
+            self.deliveries.skipped(member, place)
 
     def on_ready(self, member: Member, ready: bool) -> None:
         """A member became the ready leader, or no longer is."""
@@ -331,6 +345,7 @@ class Group:
     def _on_parcel(self, is_repeated: bool) -> None:
         self.marks[Mark.CARRIED] += 1
         self.marks[Mark.CARRIED_AGAIN] += is_repeated
+        self.on_carrying(0.01)
 
     def elected(self) -> int:
         """Return how often the leader changed."""

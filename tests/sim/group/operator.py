@@ -81,7 +81,7 @@ class Operator:
     def _advance(self, leader: "Member") -> None:
         group = self._group
         if self._victim is None:
-            if self._stopped or not all(m.whole and not m.hidden_damage for m in group.all):
+            if self._stopped or not all(m.is_sound and not m.hidden_damage for m in group.all):
                 return
             self._victim, self._removes = self._rng.choice(group.all), True
             self._removed.append(self._victim)

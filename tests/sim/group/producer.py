@@ -86,6 +86,12 @@ class Producer:
                 await asyncio.sleep(self._rng.random() * self._group.settings.latency_us[1] / 1e6)
         await asyncio.gather(*sends)
 
+    async def single(self, to: Subscription, size: int) -> Sent:
+        """Send one plain message with so many bytes."""
+        sent = self._message(to, size)
+        await self._send_plain([sent])
+        return sent
+
     async def batch(self, to: Subscription, size: int = 0) -> None:
         """Send a batch of messages with `size` bytes each, by default of random sizes."""
         await self._send_plain([self._message(to, size) for _ in range(self._rng.randint(2, 5))])

@@ -58,7 +58,7 @@ class Puller:
             skipped = range(self._offset, PullMessageResponse.of(reply).next_begin_offset)
             topic, queue_id = self._queue
             if (created := self._group.truth.metadata.creation_index(topic)) is not None:
-                self._group.promises.skipped(member, (topic, created), queue_id, skipped)
+                self._group.skipped(member, (topic, created), queue_id, skipped)
             self._offset = skipped.stop
 
     def _check(self, member: "Member", records: bytes, next_offset: int) -> None:

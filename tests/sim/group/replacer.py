@@ -40,7 +40,7 @@ def retire(group: "Group", old: Member, way: str) -> Member:
     peers = {m.id: m.config.raft_address for m in group.all} | {node_id: (machine.host, RAFT_PORT)}
     address = {"broker_ip1": machine.host, "bind_address": machine.host}
     config = replace(old.config, dleger_self_id=node_id, dleger_peers=peers, **address)
-    new = group.add(Member(group, machine, config))
+    new = group.add(Member(group, machine, config, old.disk_files))
     old.is_former, new.hurt = True, "new"
     take_address(group, new)
     group.tell("operator", f"* replaces {old.name} by {new.name}: {way}")
@@ -100,7 +100,7 @@ class Replacer:
         group = self._group
         if self._stopped or len(group.formers) == _MAX_REPLACEMENTS or self._rng.random() < 0.6:
             return False
-        return all(m.whole and m.running and not m.hidden_damage for m in group.all)
+        return all(m.is_sound and m.running and not m.hidden_damage for m in group.all)
 
     def _continue(self, old: Member, new: Member) -> None:
         group, leader = self._group, self._group.leader()

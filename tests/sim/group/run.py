@@ -13,6 +13,7 @@ from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS, S
 
 from . import clones
+from .carrying import Carrying
 from .full_disk_rule import FullDiskRule
 from .group import Group, Logs
 from .lone_faults import LoneFaults
@@ -167,13 +168,14 @@ class Run:
         self.nemesis = Nemesis(group)
         self.operator = Operator(group)
         self.replacer = Replacer(group)
-        restores = group.settings.replaces and not group.archive
+        restores = group.settings.replaces and not (group.archive or group.settings.clients)
         self.reincarnation = Reincarnation(group) if restores else None
         self.user_admin = UserAdmin(group)
         self.restorer = Restorer(group, group.archive) if group.archive else None
         self.full_disk_rule = FullDiskRule(group)
         self.lone_faults = LoneFaults(group) if group.settings.lone_faults else None
-        self.traffic = Traffic(group) if group.settings.clients else None
+        clients = Carrying if group.settings.carries else Traffic
+        self.traffic = clients(group) if group.settings.clients else None
 
     def whole(self, trouble_us: int, enough_faults: int) -> None:
         """Run all phases."""

@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from .found import (
+    BEFORE_CARRYING,
     BEFORE_HOLDS,
     BEFORE_KEYS,
     BEFORE_LIMITS,
@@ -63,6 +64,8 @@ class RunSettings:
         lone_faults: after the recovery, the leader's disk fills up and an entry is damaged.
         limits: the seed draws the size limits, and nodes crash inside appends.
         timeouts: each process draws its election timeout.
+        carries: the clients are those of `carrying.py`, and no message ages.
+        disk_files: the size of each node's disk in a run with clients, in log files.
     """
 
     nodes: int
@@ -94,11 +97,19 @@ class RunSettings:
     lone_faults: bool = False
     limits: bool = False
     timeouts: bool = False
+    carries: bool = False
+    disk_files: tuple[int, ...] = (20,)
 
 
 def has_clients(seed: int) -> bool:
     """Return whether the run of a seed has clients: its last hex digit is 0, 9 or f."""
     return seed % 16 in (0x0, 0x9, 0xF)
+
+
+def has_carrying(seed: int) -> bool:
+    """Return whether unread messages fill small disks: in one of eleven runs without `Traffic`."""
+    is_chosen = seed % 11 == 3 and not has_clients(seed) and seed not in _BEFORE_LIMITS
+    return is_chosen and all(found.seed != seed for found in BEFORE_CARRYING)
 
 
 def has_eager_consumers(seed: int) -> bool:
@@ -181,6 +192,8 @@ def settings_of(seed: int) -> RunSettings:
     settings = replace(_draw(rng), archive=has_archive(seed), moves=seed not in _BEFORE_MOVES)
     settings = replace(settings, expiry=has_expiry(seed) and not settings.may_void)
     settings = replace(settings, limits=seed not in _BEFORE_LIMITS)
+    if has_carrying(seed):
+        return _with_carrying(settings, seed, rng)
     if not has_clients(seed):
         settings = replace(settings, timeouts=settings.limits and seed % 7 == 3)
         grows = seed % 16 in (0x4, 0x8) and seed not in _EARLY
@@ -199,6 +212,25 @@ def settings_of(seed: int) -> RunSettings:
         pace_ms=4 * settings.pace_ms,
         backlog_ratio=rng.choice((0.0, 0.3, 0.6)),
         clean_forcibly=rng.random() < 0.5,
+    )
+
+
+def _with_carrying(settings: RunSettings, seed: int, rng: Random) -> RunSettings:
+    smallest = rng.choice((4, 6, 8, 12))
+    return replace(
+        settings,
+        carries=True,
+        clients=True,
+        clean_forcibly=True,
+        disk_files=tuple(smallest * rng.choice((1, 1, 2, 4)) for _ in range(settings.nodes)),
+        segment_bytes=256 * KIB,
+        # `Operator` changes the members in the other runs.
+        replaces=seed % 4 > 0 and rng.random() < 0.4,
+        archive=False,
+        expiry=False,
+        may_void=False,
+        early=False,
+        pace_ms=8 * settings.pace_ms,
     )
 
 

@@ -12,6 +12,7 @@ class Subscription(NamedTuple):
         in_order: the group pops in order.
         absent: the group pops nothing until the faults are over.
         by_priority: the topic has the type PRIORITY.
+        is_deleted: an operator deletes the topic, and creates it again.
     """
 
     group: str
@@ -20,6 +21,7 @@ class Subscription(NamedTuple):
     in_order: bool = False
     absent: bool = False
     by_priority: bool = False
+    is_deleted: bool = False
 
     @property
     def attributes(self) -> str:

@@ -12,7 +12,7 @@ from tests.sim.world import MS, S
 from tests.support.users import INNER
 
 from .administrator import Administrator
-from .client import Client
+from .client import Client, spawn
 from .consumer import Consumer
 from .intruder import create_users, intrude
 from .key_traffic import KeyTraffic
@@ -119,15 +119,7 @@ class Traffic:
             world.run(_LOOK_US)
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a task; its error ends the run at once."""
-
-        def ended(task: asyncio.Task[None]) -> None:
-            if error := task.exception():
-                self._group.fail(error)
-
-        task = self._process.spawn(coroutine)
-        task.add_done_callback(ended)
-        return task
+        return spawn(self._group, self._process, coroutine)
 
     async def _set_up(self) -> None:
         if self._group.settings.signed:

@@ -189,6 +189,11 @@ class Truth:
         """Return the index of the newest entry that has a message: its own, or a parcel."""
         return self._carried.get(place.index, place.index)
 
+    def has_topic_of(self, place: Place) -> bool:
+        """Return whether the topic of a message has not been deleted since."""
+        created = self.metadata.creation_index(place.topic)
+        return created is not None and created < place.index
+
     def is_stored(self, place: Place) -> bool:
         """Return whether the log still has a message."""
         return self.last_index(place) >= self.metadata.log_begin

@@ -15,6 +15,7 @@ from tests.sim.invariants import ViolationError
 from tests.sim.world import MS, ProcessGone
 
 from .cuts import Cuts
+from .marks import Mark
 from .member import DELAYS_MS
 
 if TYPE_CHECKING:
@@ -385,8 +386,10 @@ class Work:
             if found.status is not PullStatus.FOUND:
                 self._check_skip(member, topic, created, queue_id, range(wanted, found.next_offset))
                 return found.next_offset
-            if found.records:
+            if found.records and self._group.archive:
                 self._count("reads from the archive")
+            elif found.records and not member.ready:
+                self._group.marks[Mark.CARRIED_READ] += 1
             data = reader.read_nowait(topic, queue_id, found)
             if data is None:
                 data = await reader.read(topic, queue_id, found)
@@ -411,9 +414,7 @@ class Work:
     ) -> None:
         group = self._group
         if created is not None and not group.rules.void:
-            group.checked(
-                lambda: group.promises.skipped(member, (topic, created), queue_id, offsets)
-            )
+            group.checked(lambda: group.skipped(member, (topic, created), queue_id, offsets))
 
     def view(self) -> None:
         """Check the ends of all queues at a random node."""
