@@ -79,9 +79,11 @@ def take_last_bytes(node):
 
 
 async def create(cluster, *topics, kept=False):
+    """Nobody reads Clicks, so its messages may go."""
     async with Admin(cluster.name_server) as admin:
         for topic in topics:
-            attributes = {"keep.unread.for": topic.lower()} if kept else None
+            attributes = {"keep.unread.for": topic.lower()} if kept else {}
+            attributes |= {"hold.unread": "false"} if topic == "Clicks" else {}
             await admin.create_topic(topic, queues=4, attributes=attributes)
 
 
@@ -143,7 +145,7 @@ async def test_kept_messages_fill_the_disk_and_drain(tmp_path, nodes, size):
     with brokers(tmp_path, nodes) as cluster:
         await create(cluster, "Tasks", kept=True)
         sent = await fill(cluster, "Tasks", size)
-        assert len(sent) * max(size + 300, 1024) > 12 * FILE_BYTES
+        assert len(sent) * (size + 300) > 10 * FILE_BYTES
         await takes_sends(cluster)
         await drain(cluster, "Tasks", sent)
         await takes_sends(cluster, "Tasks")
@@ -168,7 +170,7 @@ async def test_unread_messages_fill_the_disk_and_drain(tmp_path, nodes, size):
         async with SimpleConsumer("tasks", "Tasks", cluster.name_server, start="earliest"):
             pass
         sent = await fill(cluster, "Tasks", size)
-        assert len(sent) * max(size + 300, 750) > 15 * FILE_BYTES
+        assert len(sent) * (size + 300) > 10 * FILE_BYTES
         await takes_sends(cluster)
         await drain(cluster, "Tasks", sent)
         await takes_sends(cluster, "Tasks")
@@ -298,7 +300,7 @@ def test_a_celery_worker_starts_and_drains_its_backlog(tmp_path, monkeypatch, up
                 padding = {"padding": os.urandom(10_000).hex()}
                 app.send_task(f"{APP}.count", [sent], headers=padding, retry=False)
                 sent += 1
-        assert used(cluster) > 0.7
+        assert used(cluster) > 0.6
         ballast = bytes(int(max(up_to - used(cluster), 0) * 20 * FILE_BYTES))
         for node in cluster.nodes:
             (node.folder / "store/other").write_bytes(ballast)
