@@ -225,6 +225,13 @@ class BrokerMetrics:
             "1 for the state of the disk: fine, nearly_full, removing (young log files) or full",
             [({"state": info.disk_state}, 1)],
         )
+        gauge = self.engine.gauge
+        if topics := sorted({hold.topic for hold in gauge.action.warnings}):
+            figures.gauge(
+                "ledgermq_topic_held_bytes",
+                "Bytes of a topic's unread messages that refuse its sends, or soon will",
+                [({"topic": topic}, gauge.unread.sizes.get(topic, 0)) for topic in topics],
+            )
         figures.gauge(
             "ledgermq_broker_ready",
             "1: takes messages, as the leader of a group or as a master",

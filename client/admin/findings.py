@@ -34,7 +34,7 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     ),
     Kind.HOLDS_DISK: (
         "holds unread messages of {topic} on a filling disk",
-        "A broker refuses sends instead of removing them: first to this topic, and later all",
+        "A broker refuses sends instead of removing them, first those to this topic",
         "Start or speed up its consumers, or enlarge the disk. To give the messages up: mqadmin"
         " skipAccumulatedMessage -g {group} -t {topic}. If the group is obsolete: mqadmin"
         " deleteSubGroup -c CLUSTER -g {group}",
@@ -147,7 +147,7 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Its program has taken the messages, and does not store its offsets. After a restart it"
         " gets them again, or skips them",
         "Call commit after each batch. If the program keeps its offsets elsewhere, set the group's"
-        " health.muted: mqadmin help updateSubGroup",
+        " health.muted=true and hold.unread=false: mqadmin help updateSubGroup",
     ),
     Kind.NOT_FETCHING: (
         "is stuck on {topic}: its members fetch no messages",
@@ -180,7 +180,8 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     Kind.FILLING_DISK: (
         "is about to lose unread messages of {topic} to a filling disk",
         "They are among the oldest messages, and the group does not hold them: they are older than"
-        " fileReservedTime, it has read nothing since a loss, or unreadReservedDays is 0",
+        " fileReservedTime, they had been read before its start or a reset, or unreadReservedDays"
+        " is 0",
         "Consume them, or enlarge the disk",
     ),
     Kind.REMOVED_MESSAGES: (

@@ -160,6 +160,17 @@ async def progress(session: Session, group: str, topic: str | None = None) -> Co
     return total
 
 
+async def retry_topics_of(session: Session, group: str, topic: str) -> list[str]:
+    """Return the topics in which a group has unfinished retries of this topic, and of no other.
+
+    The retries that consumers send back share one topic, whatever their origin.
+    """
+    queues = (await progress(session, group)).offset_table
+    origins = {queue.topic for queue in queues if not queue.topic.startswith(RETRY_PREFIX)}
+    own = {f"{RETRY_PREFIX}{group}_{topic}", *[RETRY_PREFIX + group] * (origins == {topic})}
+    return sorted({queue.topic for queue, at in queues.items() if at.lag and queue.topic in own})
+
+
 async def progress_of_all(
     session: Session, address: str, *, only_ordered: bool = False
 ) -> BrokerConsumeStats:

@@ -1,6 +1,6 @@
 """Reports what a topic change does to the unread messages in the read queues that it removes.
 
-ledgermq's brokers keep the queues whose messages are held. Others, as of a muted consumer group or
+ledgermq's brokers keep the queues whose messages are held. Others, as with `hold.unread=false` or
 at Java's brokers, become hidden.
 """
 

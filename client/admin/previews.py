@@ -16,7 +16,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.bodies.stats import MessageQueue, OffsetWrapper
-from ledgermq.remoting.names import RETRY_PREFIX, is_broker_group
+from ledgermq.remoting.names import HOLD_UNREAD, RETRY_PREFIX, is_broker_group
 
 from .connections import connected_consumers
 from .groups import groups_of, progress, progress_at, stored_offsets
@@ -37,6 +37,7 @@ class Kind(StrEnum):
     MEMBERS = "members"
     DELETES = "deletes"
     HIDES = "hides"
+    GIVES_UP = "gives_up"
     UNREACHABLE = "unreachable"
     UNKNOWN = "unknown"
     MORE = "more"
@@ -50,6 +51,8 @@ _SENTENCES: Final = {
     " member{s}, which may repeat or skip messages",
     Kind.DELETES: "this deletes {count:,} stored message{s} of {topic}",
     Kind.HIDES: "{count:,} messages of {topic}, which no consumer group has read, become hidden",
+    Kind.GIVES_UP: "retention may now remove the unread messages of {topic} like read ones, without"
+    " a report",
     Kind.UNREACHABLE: "the broker group {name} cannot be reached, so it does not get the change",
     Kind.UNKNOWN: "what this change does to unread messages is not known: {name}",
     Kind.MORE: "there are {count:,} further effects",
@@ -81,7 +84,7 @@ async def preview(effects: Effects) -> list[Effect]:
     try:
         async with asyncio.timeout(_PREVIEW_S):
             async for effect in effects:
-                if effect.number or effect.kind is Kind.UNREACHABLE:
+                if effect.number or effect.kind in (Kind.UNREACHABLE, Kind.GIVES_UP):
                     found.append(effect)  # noqa: PERF401 (an error must not drop the earlier ones)
     except (LedgerMQError, TimeoutError) as e:
         cause = e.problem if isinstance(e, ClientError) else str(e) or "the brokers are too slow"
@@ -118,9 +121,18 @@ async def _unreachable(
 
 
 async def of_reset(
-    session: Session, group: str, topic: str, at_ms: int | None, *, skips: bool = True
+    session: Session,
+    group: str,
+    topic: str,
+    at_ms: int | None,
+    *,
+    skips: bool = True,
+    retry_topics: Collection[str] = (),
 ) -> Effects:
-    """A consumer group continues at a time, None for the end; without `skips` it only goes back."""
+    """A consumer group continues at a time, None for the end; without `skips` it only goes back.
+
+    It also skips the messages of `retry_topics`.
+    """
     for effect in await _unreachable(session, [topic]):
         yield effect
     everything = await _queues(session, group)
@@ -128,7 +140,10 @@ async def of_reset(
     for effect in _moves(group, queues, await _offsets_at(session, queues, at_ms)):
         if skips or effect.kind is not Kind.LOSES:
             yield effect
-    own = RETRY_PREFIX + group, f"{RETRY_PREFIX}{group}_{topic}"
+    for name in retry_topics:
+        queues = _of_topic(everything, name)
+        yield _moves(group, queues, await _offsets_at(session, queues, None))[0]
+    own = {RETRY_PREFIX + group, f"{RETRY_PREFIX}{group}_{topic}"} - {topic, *retry_topics}
     retries = sum(at.lag for queue, at in everything.items() if queue.topic in own)
     yield Effect(Kind.RETRIES, group, topic, retries)
 
@@ -204,6 +219,8 @@ async def of_topic_change(
     session: Session, topic: str, leaders: Collection[str], attributes: Mapping[str, str]
 ) -> Effects:
     """A topic that exists gets other settings; `attributes` has keys "+name" or "-name"."""
+    if attributes.get(f"+{HOLD_UNREAD}") == "false":
+        yield Effect(Kind.GIVES_UP, "", topic)
     for effect in await _unreachable(session, [topic], leaders):
         yield effect
     kept = {RESERVE_TIME: attributes.get(f"+{RESERVE_TIME}", "")}

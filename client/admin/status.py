@@ -9,6 +9,7 @@ from ledgermq.remoting.bodies import route
 
 # RocketMQ reports its uptime only as this text.
 _UPTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
+_CAPACITY = re.compile(r"(\d+(?:\.\d+)?) (?:([KMGTPE])i)?B")
 # A node without a leader asks its peers for votes within this time, by default.
 UNHEARD_MS = 2000
 
@@ -71,6 +72,8 @@ class BrokerStatus:
     Attributes:
         table: all keys and values, as the broker has sent them.
         clock_ms: the broker's time when it responded, to a second.
+        refused_topics, threatened_topics: by topic, who holds the unread messages that refuse its
+            sends or soon will, and the ways out.
         node: the node's id in its broker group; empty at a master or slave.
         match_indexes: at a leader, the last entry that each other member shares with it.
         slow: at a leader, the nodes that do not keep up, each with its address and the reason.
@@ -104,6 +107,9 @@ class BrokerStatus:
         self.page_cache_lock_ms = number(table, "pageCacheLockTimeMills")
         self.disk_used = number(table, "commitLogDiskRatio")
         self.disk_capacity = table.get("commitLogDirCapacity", "")
+        self.cannot_carry = table.get(route.CANNOT_CARRY, "")
+        self.refused_topics = _with_prefix(table, route.REFUSED_TOPIC)
+        self.threatened_topics = _with_prefix(table, route.THREATENED_TOPIC)
         self.ignored_reserve_times = table.get(route.IGNORED_RESERVE_TIMES, "").split()
         self.split_keys = table.get(route.SPLIT_KEYS, "").split()
         self.archive = ArchiveStatus(table)
@@ -183,6 +189,13 @@ class BrokerStatus:
         return self.table.get(route.DISK_REFUSAL, "")
 
     @property
+    def disk_bytes(self) -> tuple[int, int]:
+        """The size of the log's disk and its free bytes, both rounded; 0 if they are not known."""
+        found = _CAPACITY.findall(self.disk_capacity)
+        sizes = [int(float(n) * 1024 ** " KMGTPE".index(unit or " ")) for n, unit in found]
+        return (sizes[0], sizes[1]) if len(sizes) == 2 else (0, 0)
+
+    @property
     def is_own(self) -> bool:
         """Whether it is a broker of ledgermq."""
         return self.version.startswith("ledgermq")
@@ -206,6 +219,10 @@ def number(table: Mapping[str, str], key: str) -> float | None:
     except (IndexError, ValueError):
         return None
     return value if math.isfinite(value) else None
+
+
+def _with_prefix(table: Mapping[str, str], prefix: str) -> dict[str, str]:
+    return {key.removeprefix(prefix): text for key, text in table.items() if key.startswith(prefix)}
 
 
 def _integer(table: Mapping[str, str], key: str) -> int | None:

@@ -46,7 +46,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: "A fuller disk loses its oldest messages, or refuses sends if they are unread. Enlarge it, or lower fileReservedTime."
+          description: "A fuller disk removes read messages early, and refuses sends if unread ones fill it. Enlarge it, or see who holds it: mqadmin doctor"
 
       - alert: LedgermqDiskFull
         expr: ledgermq_disk_state{state="full"}
@@ -93,7 +93,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.consumer_group }} holds {{ $value | humanize1024 }}B of a filling disk with unread messages of {{ $labels.topic }}"
-          description: "Sends will be refused. See the ways out: mqadmin doctor -g {{ $labels.consumer_group }}"
+          description: "Sends are refused, or soon will be. See the ways out: mqadmin doctor"
+
+      - alert: LedgermqUnreadTopicFillsDisk
+        expr: max by (cluster, topic) (ledgermq_topic_held_bytes) unless on (cluster, topic) ledgermq_consumer_held_bytes
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.topic }} has {{ $value | humanize1024 }}B of unread messages or dead letters on a filling disk"
+          description: "Sends are refused, or soon will be. See the ways out: mqadmin doctor"
 
       - alert: LedgermqUnreadMessagesExpire
         expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{cause=~"retention|filling_disk"})

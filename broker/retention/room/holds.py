@@ -4,6 +4,7 @@
 """
 
 import math
+import shlex
 from collections.abc import Collection, Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
@@ -14,6 +15,7 @@ from ledgermq.remoting.names import (
     HALF_TOPIC,
     HOLD_UNREAD,
     SCHEDULE_TOPIC,
+    TOOLS_GROUP,
     WHEEL_TOPIC,
 )
 
@@ -21,7 +23,7 @@ from .limits import bytes_text
 
 # Delayed messages and open transactions wait in these topics, and count as one topic: the first.
 WAITING_TOPICS: Final = (WHEEL_TOPIC, SCHEDULE_TOPIC, HALF_TOPIC)
-_NAMED_GROUPS: Final = 3
+_FURTHER_GROUPS: Final = 2
 
 
 class Strength(IntEnum):
@@ -114,33 +116,45 @@ def held_bytes(unread: Unread, hold: Hold, number: int) -> int:
 
 
 def refusal_text(unread: Unread, topic: str, cluster: str) -> str:
-    """Return who holds a topic's messages, and the ways out; the last words are a command."""
+    """Return why a topic takes no sends; see `holders_text`."""
+    return f"the broker's disk needs room, but {holders_text(unread, topic, cluster)}"
+
+
+def holders_text(unread: Unread, topic: str, cluster: str) -> str:
+    """Return who holds a topic's messages, and the ways out.
+
+    The last words are a command that ends the holds. No command ends those of waiting messages.
+    """
     if topic in WAITING_TOPICS:
         number, size, _ = unread.waiting
         return (
-            f"the broker's disk needs room, but {number} messages ({bytes_text(size)}) are delayed"
-            " or in open transactions. Wait until they are delivered, or enlarge the disk"
+            f"{number} messages ({bytes_text(size)}) are delayed or in open transactions. Wait"
+            " until they are delivered, or enlarge the disk"
         )
     holds = [h for h in unread.holds if h.topic == topic and h.young_pos < math.inf]
-    largest = max(holds, key=lambda hold: hold.number)
+    largest = max(holds, key=lambda hold: (hold.number, hold.strength))
     lags = {group: number for hold in holds for group, number in hold.groups.items()}
     groups, held = sorted(lags, key=lambda g: -lags[g]), held_text(unread, largest, largest.number)
-    command = f"updateTopic -c {cluster} -t {topic} -a +{HOLD_UNREAD}=false"
+    command = ["updateTopic", "-c", cluster, "-t", topic, "-a", f"+{HOLD_UNREAD}=false"]
     if largest.groups:
-        others = ", ".join(groups[1:_NAMED_GROUPS])
-        others += f" and {len(groups) - _NAMED_GROUPS} more" * (len(groups) > _NAMED_GROUPS)
-        cause = f"consumer group {groups[0]} holds {held_text(unread, largest, lags[groups[0]])}"
-        cause, remedy = cause + (others and f"; further groups: {others}"), "Let its consumers work"
-        if len(holds) == len(groups) == 1:
-            command = f"skipAccumulatedMessage -g {groups[0]} -t {topic}"
+        first = groups[0]
+        # A group that keeps up is no reason to end the holds of the whole topic.
+        others = [g for g in groups[1:] if lags[g] > lags[first] / 4 or g in unread.helpers]
+        further = ", ".join(others[:_FURTHER_GROUPS])
+        further += f" and {len(others) - _FURTHER_GROUPS} more" * (len(others) > _FURTHER_GROUPS)
+        cause = f"consumer group {first} holds {held_text(unread, largest, lags[first])}"
+        cause += further and f"; further groups: {further}"
+        remedy = f"Let {'their' if others else 'its'} consumers work"
+        command = command if others else ["skipAccumulatedMessage", "-g", first, "-t", topic]
     elif topic.startswith(DLQ_PREFIX):
         group = topic.removeprefix(DLQ_PREFIX)
         cause, remedy = f"{held} are dead letters of consumer group {group}", "Replay them"
-    elif topic == CHECK_MAX_TIME_TOPIC:
-        cause, remedy = f"{held} are abandoned transactions", "Replay them"
+    elif topic == CHECK_MAX_TIME_TOPIC:  # only the broker may change a system topic
+        cause, remedy = f"{held} are abandoned transactions", "Consume them"
+        command = ["skipAccumulatedMessage", "-g", TOOLS_GROUP, "-t", topic]
     else:
         cause, remedy = f"{held} wait for the topic's first consumer", "Start one"
     return (
-        f"the broker's disk needs room, but {cause}. {remedy}, enlarge the disk, or give these"
-        f" messages up: mqadmin {command}"
+        f"{cause}. {remedy}, enlarge the disk, or give these messages up: mqadmin"
+        f" {shlex.join(command)}"
     )

@@ -3,6 +3,8 @@
 Columns and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
+from contextlib import suppress
+
 import click
 import msgspec
 
@@ -28,10 +30,14 @@ from ledgermq.client.admin.brokers import (
 )
 from ledgermq.client.admin.groups import progress_of_all
 from ledgermq.client.admin.messages import queue_units
-from ledgermq.client.admin.session import present_leaders
-from ledgermq.client.errors import AdminError
+from ledgermq.client.admin.session import Session, present_leaders
+from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.headers.query import QueryConsumeQueueRequest
 
+_LOSSES = {
+    "fileReservedTime": "hours, as soon as the disk needs room",
+    "unreadReservedDays": "days, like read ones",
+}
 _CONSUME_STATS = Columns(
     "%-64s  %-64s  %-32s  %-4s  %-20s  %-20s  %-20s  %s",
     {
@@ -236,12 +242,26 @@ async def update_broker_config(
         choose = chosen_brokers if everywhere else chosen_leaders
         brokers = list(await choose(session, broker_addr, cluster))
         for addr in brokers:
+            await _warn_of_losses(session, addr, key.strip(), value.strip())
             if warning := await set_broker_key(session, addr, key.strip(), value.strip()):
                 output.warn(f"{addr}: {warning}")
             if not common.as_json:
                 output.print_line(f"update broker config success, {addr}")
     if common.as_json:
         output.show_json({"key": key.strip(), "value": value.strip(), "brokers": brokers})
+
+
+async def _warn_of_losses(session: Session, addr: str, key: str, value: str) -> None:
+    """Warn if a broker will keep unread messages for a shorter time."""
+    if key not in _LOSSES or not value.isdecimal():
+        return
+    before = ""
+    with suppress(BrokerRefused):  # a user may change keys that it may not read
+        before = (await broker_config(session, addr)).get(key, "")
+    if not before.isdecimal() or float(value) < float(before):
+        output.warn(
+            f"{addr}: this gives up unread messages that are older than {value} {_LOSSES[key]}"
+        )
 
 
 async def _clean(

@@ -32,7 +32,7 @@ from ledgermq.remoting.bodies.group import (
     SubscriptionGroupConfig,
 )
 from ledgermq.remoting.bodies.pop import POP_MODE, PULL_MODE, RequestMode
-from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
+from ledgermq.remoting.names import DLQ_PREFIX, HOLD_UNREAD, RETRY_PREFIX
 
 _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consumer group.")
 
@@ -131,6 +131,10 @@ async def update_sub_group(
         leaders = await chosen_leaders(session, broker_addr, cluster)
         updates = (await group_updates(session, leaders, [new]))[group]
         require_given(f"consumer group {group}", updates.values(), settings, "--")
+        if f"+{HOLD_UNREAD}=false" in changes:
+            output.warn(
+                f"retention may now remove the messages that {group} has not read, without a report"
+            )
         for addr, update in updates.items():
             update.set(**settings)
             sent = as_map(update.inherited(changes) + changes)

@@ -24,6 +24,7 @@ from ledgermq.client.admin.updates import Update, as_map, queues_after, topic_up
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
+from ledgermq.remoting.names import HOLD_UNREAD
 
 _UNIT, _UNIT_SUB = 1, 2
 
@@ -85,6 +86,10 @@ async def update_topic(
     async with common.session() as session:
         leaders = await _target_leaders(session, broker_addr, cluster)
         updates = await topic_updates(session, leaders.values(), topic)
+        if as_map(changes).keys() == {f"+{HOLD_UNREAD}"} and set(values.values()) == {None}:
+            # A refusal prints this command, which must not spread a topic to further broker groups.
+            updates = {addr: u for addr, u in updates.items() if u.before} or updates
+            leaders = {name: addr for name, addr in leaders.items() if addr in updates}
         for update in updates.values():
             _apply(update, **values)
         named = {name: updates[addr] for name, addr in leaders.items()}

@@ -11,6 +11,7 @@ from ledgermq.admin.cluster.facts import Broker, Cluster
 from ledgermq.admin.cluster.uncounted import IN_ROCKSDB
 from ledgermq.remoting.bodies.group import MAX_WAIT, MUTED, PRIORITY_FACTOR, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, RESERVE_TIME, TopicConfig
+from ledgermq.remoting.names import HOLD_UNREAD
 
 
 class Verdict(StrEnum):
@@ -61,7 +62,7 @@ def missing_feature(broker: Broker, topic: TopicConfig) -> str | None:
         return "static topics, whose queues are numbered across brokers"
     # "message.type" names the feature better than the attributes that belong to it.
     for name, value in sorted(topic.attributes.items(), key=lambda a: a[0] not in _SERVED_VALUES):
-        is_served = name in {KEEP_UNREAD_FOR, RESERVE_TIME}
+        is_served = name in {HOLD_UNREAD, KEEP_UNREAD_FOR, RESERVE_TIME}
         if not is_served and value not in ("", *_SERVED_VALUES.get(name, ())):
             setting = f"{name}={value}"
             return _FEATURES.get(setting) or _FEATURES.get(name, f"topics with {setting}")
@@ -69,7 +70,7 @@ def missing_feature(broker: Broker, topic: TopicConfig) -> str | None:
 
 
 def _missing_attributes(group: SubscriptionGroupConfig) -> set[str]:
-    return group.attributes.keys() - {PRIORITY_FACTOR, MAX_WAIT, MUTED}
+    return group.attributes.keys() - {PRIORITY_FACTOR, MAX_WAIT, MUTED, HOLD_UNREAD}
 
 
 # --- checks ---------------------------------------------------------------------------------------

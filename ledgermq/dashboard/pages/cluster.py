@@ -152,6 +152,13 @@ def _notices(ask: Ask, running: list[Broker]) -> list[Notice]:
         found += [Notice(ask.t("slow_node", group=broker.group, reason=text)) for text in reasons]
         if broker.responded_ms and broker.info.disk_state not in _DISK_TONES:
             found.append(Notice(ask.t("full_disk", group=broker.group, node=broker.node), "bad"))
+        refused, threatened = broker.info.refused_topics, broker.info.threatened_topics
+        found += [
+            Notice(ask.t("refused_topic", group=broker.group, topic=t), "bad") for t in refused
+        ]
+        found += [
+            Notice(ask.t("threatened_topic", group=broker.group, topic=t)) for t in threatened
+        ]
         if problem := broker.info.archive.problem:
             found.append(Notice(ask.t("archive_problem", group=broker.group, problem=problem)))
         if gap_bytes := broker.info.archive.gap_bytes:

@@ -10,7 +10,12 @@ from ledgermq.remoting.bodies.health import Kind, State
 from .finding import Finding
 
 # A command at the end of a repair, which lacks only the name server.
-_COMMAND = re.compile(r"mqadmin (?!help)(.*)$")
+_COMMAND = re.compile(r"mqadmin (?!help)((?:(?!mqadmin ).)*)$")
+
+
+def completed(repair: str, command: Callable[[str], str]) -> str:
+    """Return a repair whose last command can be typed."""
+    return _COMMAND.sub(lambda words: command(words[1]), repair)
 
 
 def findings(groups: Mapping[str, GroupHealth], command: Callable[[str], str]) -> Iterator[Finding]:
@@ -18,7 +23,7 @@ def findings(groups: Mapping[str, GroupHealth], command: Callable[[str], str]) -
     for health in groups.values():
         for found in health.findings:
             if is_problem(health.state, found.kind):
-                repair = _COMMAND.sub(lambda words: command(words[1]), found.repair)
+                repair = completed(found.repair, command)
                 yield Finding(found.problem, found.cause, found.evidence, repair, found.stack)
 
 

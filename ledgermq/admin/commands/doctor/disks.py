@@ -1,17 +1,15 @@
 """The findings of `mqadmin doctor` about the disk of a broker."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.remoting.bodies.route import DiskState
+from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
 from ledgermq.remoting.bodies.store_reports import StoreKind
 
 from .finding import Finding
 
 
-def findings(
-    address: str, status: BrokerStatus, reports: Mapping[str, str], command: Callable[[str], str]
-) -> Iterator[Finding]:
+def findings(address: str, status: BrokerStatus, reports: Mapping[str, str]) -> Iterator[Finding]:
     """Yield findings if the disk is full or nearly full; `reports` are those of its store."""
     if unfreed := reports.get(StoreKind.UNFREED_SPACE):
         yield Finding(
@@ -28,22 +26,22 @@ def findings(
             error,
             "Look at that folder with df -i and quota, and remove other programs' files",
         )
-    shorten = "Enlarge the disk, remove other files from it, or keep messages for a day only: "
-    shorten += command(f"updateBrokerConfig -b {address} -k fileReservedTime -v 24")
+    if status.refused_topics and (status.disk_used or 0) < NEARLY_FULL_RATIO:
+        return  # the disk has room, and the findings about those topics say more
     if status.disk_refusal:
         yield Finding(
             f"the disk of the broker {address} is full, so it refuses sends",
-            "A log file stays if it is the last one, if it has unread messages or waiting ones that"
-            " cannot be copied, or if it is young and cleanFileForciblyEnable is false",
+            "Young unread messages, delayed ones or other files have taken its room, or"
+            " cleanFileForciblyEnable is false",
             status.disk_refusal,
-            shorten,
+            "Enlarge the disk, remove other files from it, or take a way out that the error names",
         )
     elif status.disk_state != DiskState.FINE:
         yield Finding(
             f"the disk of the broker {address} is nearly full",
-            "By default, the oldest messages are removed from 85 % on. If they are unread, sends to"
-            " their topic are refused instead, and all sends at 90 %. diskSpaceEnoughFreeBytes"
-            " moves these limits on a large disk",
+            "By default, read messages go early from 85 % on, and so do unread ones that are older"
+            " than fileReservedTime. At 90 %, all sends are refused. diskSpaceEnoughFreeBytes moves"
+            " these limits on a large disk",
             f"{status.disk_used or 0:.0%} used. {status.disk_capacity}".rstrip(". "),
-            shorten,
+            "Enlarge the disk, or remove other files from it",
         )

@@ -105,6 +105,7 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
         known = {*found, *await scrape(port), *await scrape(name_server_port)}
         # These need TLS, or a filling disk: see retention/test_holders.py.
         absent = {"ledgermq_certificate_expiring", "ledgermq_consumer_held_bytes"}
+        absent.add("ledgermq_topic_held_bytes")
         assert used_names() - known == absent
 
 
