@@ -256,7 +256,7 @@ async def _warn_of_losses(session: Session, addr: str, key: str, value: str) -> 
     if key not in _LOSSES or not value.isdecimal():
         return
     before = ""
-    with suppress(BrokerRefused):  # a user may change keys that it may not read
+    with suppress(AdminError):  # a user may change keys that it may not read
         before = (await broker_config(session, addr)).get(key, "")
     if not before.isdecimal() or float(value) < float(before):
         output.warn(
