@@ -31,7 +31,7 @@ from ledgermq.client.admin.brokers import (
 from ledgermq.client.admin.groups import progress_of_all
 from ledgermq.client.admin.messages import queue_units
 from ledgermq.client.admin.session import Session, present_leaders
-from ledgermq.client.errors import AdminError, BrokerRefused
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.headers.query import QueryConsumeQueueRequest
 
 _LOSSES = {

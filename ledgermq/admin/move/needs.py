@@ -11,8 +11,8 @@ _BESIDES_RECORD = 48 + 32 + 20 + 40
 # Above this disk usage, brokers remove log files before their retention time ends.
 _FULL_DISK = 0.75
 _HOURS_PER_DAY = 24
-# Two log files, which a node has from its first start.
-_MIN_DISK_BYTES = 2 << 30
+# More than three log files, which a node needs to carry unread messages.
+_MIN_DISK_BYTES = 4 << 30
 # Memory of a broker under load, and per client: docs/internals/performance.md.
 _BROKER_BYTES = 60_000_000
 _CLIENT_BYTES = 10_000
