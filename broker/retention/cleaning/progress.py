@@ -51,7 +51,7 @@ class Progress:
             self._carry_rate = size * 1000 / max(took_ms, 1)
 
     def copied(self, size: int, log_bytes: int, moved: int) -> None:
-        """Record all copies out of a file. A pass over the whole log shows what they really take."""
+        """Record all copies out of a file. A pass over the whole log shows their overhead."""
         freed, copied, most = self._pass
         self._pass = freed, copied, most = freed + self._file_bytes, copied + size, max(most, moved)
         if freed >= log_bytes:

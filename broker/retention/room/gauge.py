@@ -204,17 +204,18 @@ class DiskGauge:
         return found
 
     def slack(self) -> float:
-        """Return the bytes of sends that this disk and those of a majority take.
+        """Return the bytes of sends that this disk, a majority and the `_awaited` disks take."""
+        margins, demands = [margin for margin, _ in self.margins()], self.action.demands
+        found = [f - floors(d, demands, self._file_bytes)[Append.SEND] for d, f in self._awaited()]
+        return min(margins[0], of_majority(margins, self.quorum), *found)
 
-        While files are being removed, senders also wait for the smallest disk. Otherwise they would
-        fill it, and the group would stop when it needs that node.
+    def _awaited(self) -> list[tuple[Disk, int]]:
+        """Return the disks without a minority's other files, while removals are making room.
+
+        Otherwise appends would fill the smallest disk, and the group would stop if it needs it.
         """
-        margins, action = [margin for margin, _ in self.margins()], self.action
-        found = [margins[0], of_majority(margins, self.quorum)]
-        if action.files and not action.blocking:
-            for disk, free in self._free(without_other_files(self.disks)):
-                found.append(free - floors(disk, action.demands, self._file_bytes)[Append.SEND])
-        return min(found)
+        is_making_room = self.action.demands.is_rationed and not self.action.blocking
+        return self._free(without_other_files(self.disks)) if is_making_room else []
 
     def _free(self, disks: Sequence[Disk] = ()) -> list[tuple[Disk, int]]:
         begin_pos, end_pos = self.measured.begin_pos, self.end_pos
@@ -344,8 +345,9 @@ class DiskGauge:
         demands, file_bytes = self.action.demands, self._file_bytes
         taken = [highest_taken(free, floors(d, demands, file_bytes)) for d, free in self._free()]
         self._highest = Append(int(min(taken[0], of_majority(taken, self.quorum))))
-        if self.slack() < 0:
-            self._highest = min(self._highest, Append.COPY)
+        for disk, free in self._awaited():
+            kind = highest_taken(free, floors(disk, demands, file_bytes))
+            self._highest = min(self._highest, max(kind, Append.RELEASE))
         step = _SHARE_OF_ROOM * min(margin - gap for margin, gap in self.margins())
         step = min(step, file_bytes, SURVEY_SHARE * min(disk.size for disk in self.disks))
         least = min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES, self.use.free / 4)
