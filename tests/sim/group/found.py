@@ -135,4 +135,11 @@ BEFORE_CARRYING = [
 # Add a new seed here.
 FOUND = [
     *BEFORE_CARRYING,
+    Found(0x822, "two full nodes handed over to each other, and each took further sends"),
+    Found(0x843, "a new leader took sends into the working room before its first survey"),
+    Found(0x8BC, "sends filled the smallest disk during a carry, and the majority then needed it"),
+    Found(0x8C7, "a topic's first consumer could not pop the messages that kept the oldest file"),
+    Found(0x864, "unread messages were carried without end, because parcels have an overhead"),
+    Found(0x885, "a new leader took a dead follower for one with an empty disk"),
+    Found(0x838, "copies relied on a wiped follower, and filled the one that the majority needed"),
 ]

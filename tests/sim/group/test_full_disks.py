@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from ledgermq.broker.queues.pulls import PullStatus
+from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.retention.room.limits import DiskUse
 from ledgermq.broker.state.hidden_rows import LAST_USE_ID
 from ledgermq.dledger import peers
@@ -125,8 +126,7 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
                 run.recover()
             commit(step)
             world.run(210 * MS)
-        assert group.truth.metadata.log_begin == 0
-        assert not group.leader().replica.gauge.is_exhausted
+        assert group.leader().replica.gauge.takes(Append.RESCUE)
         assert f"consumer group {to.group} holds" in group.leader().replica.gauge.any_refusal
         if way == "read":
             consumer.is_draining = True

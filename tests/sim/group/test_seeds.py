@@ -7,8 +7,10 @@ import pytest
 from tests.sim.world import S
 from tests.support.hashes import outputs_with_other_hashes
 
+from .marks import Mark
 from .report import Report
 from .run import run_seed
+from .run_settings import has_carrying
 
 
 @pytest.mark.parametrize("seed", range(0x5F1C, 0x5F1C + 6), ids=hex)
@@ -45,6 +47,16 @@ def test_report_fails_after_a_failed_seed_or_a_missing_mark() -> None:
     report.seeds = 1000
     assert any("seeds with" in b for b in report.breaches())
     assert any("leader changes" in b for b in report.breaches())
+
+
+@pytest.mark.thorough
+def test_the_seeds_of_each_change_carry_and_refuse() -> None:
+    """`./test.sh check` runs these 20 seeds."""
+    outcomes = [run_seed(seed) for seed in filter(has_carrying, range(2048, 2068))]
+    assert [outcome.text for outcome in outcomes if outcome.violation] == []
+    reached = {name for outcome in outcomes for name, number in outcome.marks.items() if number}
+    wanted = Mark.CARRIED_AGAIN, Mark.CARRIED_READ, Mark.CRASH_WHILE_CARRYING, Mark.TOPIC_REFUSED
+    assert reached >= {mark.name for mark in wanted}
 
 
 @pytest.mark.thorough

@@ -386,10 +386,8 @@ class Work:
             if found.status is not PullStatus.FOUND:
                 self._check_skip(member, topic, created, queue_id, range(wanted, found.next_offset))
                 return found.next_offset
-            if found.records and self._group.archive:
-                self._count("reads from the archive")
-            elif found.records and not member.ready:
-                self._group.marks[Mark.CARRIED_READ] += 1
+            if found.records:
+                self._count_old_read(member)
             data = reader.read_nowait(topic, queue_id, found)
             if data is None:
                 data = await reader.read(topic, queue_id, found)
@@ -408,6 +406,12 @@ class Work:
         except ViolationError as e:
             self._group.fail(e)
         return found.next_offset
+
+    def _count_old_read(self, member: "Member") -> None:
+        if self._group.archive:
+            self._count("reads from the archive")
+        elif not member.ready:
+            self._group.marks[Mark.CARRIED_READ] += 1
 
     def _check_skip(
         self, member: "Member", topic: str, created: int | None, queue_id: int, offsets: range
