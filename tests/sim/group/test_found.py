@@ -198,7 +198,7 @@ def test_a_hand_over_to_the_preferred_leader_loses_no_consumer_offset() -> None:
 
 def test_log_without_its_snapshot_may_restart_at_entry_0() -> None:
     w = Witness(NodeId("n0"), held=HeldLog(128), claim=130)
-    rules = Rules([w], Truth(lambda *_: None), lambda *_: True)
+    rules = Rules([w], Truth(lambda *_: None, lambda _: None), lambda *_: True)
     header, chain = entry.encode(0, 1, 0, b"first", 0)
 
     with pytest.raises(ViolationError, match="durable_stays"):
