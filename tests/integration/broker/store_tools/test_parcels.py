@@ -83,7 +83,8 @@ async def test_an_export_unpacks_the_parcels_and_can_be_imported(tmp_path: Path)
     assert bodies(queues["Again", 0]) == [(0, BODIES[0])]
     offsets = files["consumerOffset"]["offsetTable"]
     assert [offsets[f"{topic}@CG"] for topic in ("T", "Quiet")] == [{"0": 7}, {"0": 0}]
-    assert PARCEL_TOPIC not in {topic for topic, _ in queues} and PARCEL_TOPIC not in str(files)
+    assert PARCEL_TOPIC not in {topic for topic, _ in queues}
+    assert PARCEL_TOPIC not in str(files)
     log = LogFiles(node / "data")
     stored = [decode_records(r)[0] for path in log.files for _, r in records_of(log, path)]
     assert {any(m.body) for m in stored if m.topic == PARCEL_TOPIC} == {False}
@@ -145,4 +146,6 @@ async def test_no_request_shows_or_changes_the_topic_of_the_parcels(tmp_path: Pa
         assert PARCEL_TOPIC not in leader.engine.stats.topic_puts.totals()
         assert await served(group) == BODIES[:5]
         await group.stop()
-    assert not [p for p in tmp_path.glob("n0/config/*.json") if PARCEL_TOPIC in p.read_text()]
+    exported = tables(tmp_path / "n0")
+    assert "T" in exported["topics"]["topicConfigTable"]
+    assert PARCEL_TOPIC not in str(exported)
