@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from ledgermq.base.flush import flush_to_disk
 from ledgermq.broker.log.stored_message import body_span
@@ -24,6 +24,8 @@ from ledgermq.broker.retention.parcels.format import decode_directory, decode_ta
 from ledgermq.broker.retention.parcels.pieces import Parcel, Piece, insert, reach, within
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.begin import Begin
+from ledgermq.remoting.message.record import encode_record, peek_record
+from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.names import PARCEL_TOPIC
 
 from .node_log import NodeLog, QueuePart
@@ -31,6 +33,7 @@ from .node_log import NodeLog, QueuePart
 # A record's queue offset and physical offset. Source: docs/internals/upstream/message-format.md §1.
 _OFFSETS, _OFFSETS_AT = struct.Struct(">qq"), 20
 _END: Final = 1 << 62
+_FILLER_BYTES: Final = 1 << 20
 
 # A record's original position, its position in a parcel, its size and its queue offset for Java.
 _Place = tuple[int, int, int, int]
@@ -112,19 +115,58 @@ class Carried:
 
     def write_before(self, begin: Begin, folder: Path, file_bytes: int) -> None:
         """Write the files that lead up to the begin of the log."""
-        files = count = chain = 0
-        for number, _, _ in self._laid_out(file_bytes):
-            files, count = number + 1, count + 1
-        index = begin.index - count
+        files = count = end = store_ms = chain = 0
+        for number, at, place in self._laid_out(file_bytes):
+            files, count, end = number + 1, count + 1, at + entry.HEADER_BYTES + place[2]
+        fillers = _filler_sizes(file_bytes - entry.BLANK_BYTES - end, begin.index - count)
+        index = begin.index - count - len(fillers)
+
+        def write(file: BinaryIO, record: bytes, offset: int) -> None:
+            nonlocal index, chain
+            pos, data = base + file.tell(), bytearray(record)
+            _OFFSETS.pack_into(data, _OFFSETS_AT, offset, pos + entry.HEADER_BYTES)
+            header, chain = entry.encode(index, begin.term, pos, bytes(data), chain)
+            file.write(header + data)
+            index += 1
+
         for number, records in groupby(self._laid_out(file_bytes), itemgetter(0)):
             base = begin.pos - (files - number) * file_bytes
             with (folder / f"{base:020d}").open("wb") as file:
-                for _, at, (_, pos, size, offset) in records:
-                    record = bytearray(self._log.record(pos, size))
-                    _OFFSETS.pack_into(record, _OFFSETS_AT, offset, base + at + entry.HEADER_BYTES)
-                    header, chain = entry.encode(index, begin.term, base + at, bytes(record), chain)
-                    file.write(header + record)
-                    index += 1
+                for _, _, (_, pos, size, offset) in records:
+                    write(file, record := self._log.record(pos, size), offset)
+                    store_ms = peek_record(record).store_timestamp_ms
+                for size in fillers if number == files - 1 else ():
+                    write(file, _filler(size, store_ms), 0)
                 file.write(entry.blank(file_bytes - file.tell()))
                 file.truncate(file_bytes)
                 flush_to_disk(file.fileno())
+
+
+def _filler_sizes(room: int, most: int) -> list[int]:
+    """Return the body sizes of up to `most` entries that fill some bytes exactly.
+
+    A follower begins a new file only for an entry that does not fit, and so does an import.
+    """
+    empty = entry.HEADER_BYTES + len(_filler(0, 0))
+    count = min(-(-room // _FILLER_BYTES), most) if room >= empty else 0
+    return [(room + n) // count - empty for n in range(count)]
+
+
+def _filler(body_bytes: int, store_ms: int) -> bytes:
+    """Return a record that belongs to no queue; no record is shorter than an empty one."""
+    return encode_record(
+        topic=b"-",
+        queue_id=0,
+        flag=0,
+        queue_offset=0,
+        physical_offset=0,
+        sys_flag=SysFlag.TRANSACTION_ROLLBACK,
+        born_timestamp_ms=store_ms,
+        born_host=bytes(8),
+        store_timestamp_ms=store_ms,
+        store_host=bytes(8),
+        reconsume_times=0,
+        prepared_transaction_offset=0,
+        body=bytes(body_bytes),
+        properties=b"",
+    )

@@ -7,13 +7,14 @@ import pytest
 
 from ledgermq.remoting.message import decode_records
 from ledgermq.sync import Admin, SimpleConsumer, TransactionProducer
+from tests.interop import test_parcels_beside_release as parcels
 from tests.interop.conftest import java_client
 from tests.interop.java_peer import RELAXED, JavaLauncher
 from tests.interop.test_moving import bodies, run
 from tests.interop.test_slow_transactions import begin_at
 from tests.support import wait_until
 from tests.support.cluster import Cluster, ask
-from tests.support.requests import pull_request
+from tests.support.requests import pull_request, send_request
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(1500)]
 
@@ -131,3 +132,28 @@ def test_a_log_goes_to_java_and_back(jdk: None, tmp_path: Path, version: str) ->
         wait_until(
             lambda: {body for _, body in messages(again, retry, 0)} == left, 120, "what Java popped"
         )
+
+
+@pytest.mark.parametrize("version", ["5.3.3"])
+def test_java_serves_the_carried_messages(jdk: None, tmp_path: Path, version: str) -> None:
+    ours = Cluster(tmp_path / "ours", brokers=1, extra_conf=parcels.SMALL)
+    (node,) = ours.nodes
+    conf = RELAXED | {"mappedFileSizeCommitLog": parcels.SMALL["mappedFileSizeCommitLog"]}
+    java = Cluster(tmp_path / "java", brokers=1, extra_conf=conf, launcher=JavaLauncher(version))
+    store = java.nodes[0].folder / "store"
+    with parcels.on_small_disks(ours):
+        parcels.store_backlog(node)
+        parcels.turn_over(node)
+        ours.terminate(node)
+        run("mqadmin", "exportStore", "-c", str(node.conf), "-d", str(store))
+    with java:
+        assert parcels.has_backlog(java.nodes[0])
+        reply = parcels.done(java.nodes[0], send_request("T"))
+        assert reply.ext["queueOffset"] == str(len(parcels.BODIES))
+        assert java.terminate(java.nodes[0], 120) != -9
+
+    again = Cluster(tmp_path / "again", brokers=1, extra_conf=parcels.SMALL)
+    again.write_conf(again.nodes[0])
+    run("mqadmin", "importStore", "-c", str(again.nodes[0].conf), "-d", str(store))
+    with again:
+        assert parcels.has_backlog(again.nodes[0])

@@ -23,7 +23,7 @@ from tests.integration.broker.store_tools.test_export_store import (
 )
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.parcels import CARRYING, read_from, small_disks, turn_over
+from tests.support.parcels import CARRYING, FILE_BYTES, read_from, small_disks, turn_over
 from tests.support.pops import pop_request
 from tests.support.requests import group_request, pull_request, send_request, topic_request
 
@@ -87,6 +87,9 @@ async def test_an_export_unpacks_the_parcels_and_can_be_imported(tmp_path: Path)
     assert PARCEL_TOPIC not in str(files)
     log = LogFiles(node / "data")
     stored = [decode_records(r)[0] for path in log.files for _, r in records_of(log, path)]
+    assert log.first.log_index == log.end.index + 1 - len(stored) >= 0
+    ends = {m.physical_offset + m.store_size for m in stored}
+    assert log.first.pos + 2 * FILE_BYTES - 8 in ends, "the last unpacked file is filled up"
     assert {any(m.body) for m in stored if m.topic == PARCEL_TOPIC} == {False}
 
     (java / "consumequeue").mkdir()
@@ -127,6 +130,7 @@ async def test_no_request_shows_or_changes_the_topic_of_the_parcels(tmp_path: Pa
         RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER,
         RequestCode.GET_ALL_CONSUMER_OFFSET,
         RequestCode.GET_BROKER_RUNTIME_INFO,
+        RequestCode.GET_CONSUME_STATS,
     ]
     async with Brokers(tmp_path, name_servers=1, **CARRYING) as group:
         leader = await group.leader()
@@ -137,7 +141,7 @@ async def test_no_request_shows_or_changes_the_topic_of_the_parcels(tmp_path: Pa
         named.append(request(RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(pos)}))
         assert [c.code for c in named if not (await group.ask(leader, c)).code] == []
         for code in lists:
-            reply = await group.ask(leader, request(code))
+            reply = await group.ask(leader, request(code, fields))
             assert (reply.code, PARCEL_TOPIC.encode() in reply.body) == (0, False)
         await group.create_topic("Later")
         table = group.name_servers[0].server.table
