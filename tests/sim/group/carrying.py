@@ -23,6 +23,7 @@ from .faults import Trouble, restart
 from .faults_disk import lose_power
 from .marks import Mark
 from .producer import QUEUES, Producer
+from .run_settings import changes_members
 from .subscriptions import Subscription
 from .worker import Worker, read_unread
 
@@ -95,7 +96,8 @@ class Carrying:
         self._spawn(self._delete_topic())
         group.on_carrying = self._crash_leader
         self._world.schedule(_LOOK_US, self._look)
-        if rng.random() < 0.4:
+        # Without a member that `Operator` has removed, one disk would be no minority.
+        if not changes_members(group.seed) and rng.random() < 0.5:
             self._world.schedule(rng.randint(1, 10 * S), self._crowd_minority)
 
     def _spawn(self, coroutine) -> asyncio.Task:
@@ -108,7 +110,8 @@ class Carrying:
             await self._insist(group_request(to.group))
         for to in list(self._shares)[1:]:
             while self._unread_bytes(to) < min(self._shares[to] / 2, 0.15) * self._disk_bytes:
-                await self._send(to)
+                if not await self._send(to):
+                    break
                 if to is PULLED and len(self._sent[to]) == 2:
                     await self._workers[1].step()
 
@@ -178,8 +181,7 @@ class Carrying:
         """Let other files take most of a disk, until sends have recovered."""
         if not self._is_troubled:
             return
-        voters = (leader := self._group.leader()) and leader.replica.log.members.voters
-        if not (self._trouble.may_damage and len(voters or ()) == len(self._group.all)):
+        if not self._trouble.may_damage:
             self._world.schedule(_LOOK_US, self._crowd_minority)
         else:
             member = self._rng.choice(self._group.all)

@@ -142,4 +142,7 @@ FOUND = [
     Found(0x864, "unread messages were carried without end, because parcels have an overhead"),
     Found(0x885, "a new leader took a dead follower for one with an empty disk"),
     Found(0x838, "copies relied on a wiped follower, and filled the one that the majority needed"),
+    Found(0x8B1, "the log outgrew the disk of a learner, which then never caught up"),
+    Found(0x8F3, "simulation: the set-up waited for a backlog that the smallest disk refused"),
+    Found(0x9C4, "simulation: other files filled the disk of one of only two voters"),
 ]

@@ -11,13 +11,11 @@ from tests.sim.invariants import require
 from tests.sim.world import MS
 
 from .faults_disk import give_empty_disk
+from .run_settings import changes_members
 
 if TYPE_CHECKING:
     from .group import Group
     from .member import Member
-
-# Of so many runs, one has changes of members.
-_SHARE = 4
 
 
 class Operator:
@@ -52,7 +50,7 @@ class Operator:
 
     def start(self) -> None:
         """Start to watch the group, and in some runs to change its members."""
-        self._stopped = self._group.seed % _SHARE != 0
+        self._stopped = not changes_members(self._group.seed)
         self._later()
 
     def stop(self) -> None:
@@ -81,7 +79,7 @@ class Operator:
     def _advance(self, leader: "Member") -> None:
         group = self._group
         if self._victim is None:
-            if self._stopped or not all(m.is_sound and not m.hidden_damage for m in group.all):
+            if self._stopped or not all(m.whole and not m.hidden_damage for m in group.all):
                 return
             self._victim, self._removes = self._rng.choice(group.all), True
             self._removed.append(self._victim)

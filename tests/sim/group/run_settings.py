@@ -112,6 +112,11 @@ def has_carrying(seed: int) -> bool:
     return is_chosen and all(found.seed != seed for found in BEFORE_CARRYING)
 
 
+def changes_members(seed: int) -> bool:
+    """Return whether an operator removes members and adds them again: in one of four runs."""
+    return seed % 4 == 0
+
+
 def has_eager_consumers(seed: int) -> bool:
     """Return whether the consumers of a run pop without pauses: its last hex digit is 9."""
     return seed % 16 == 0x9
@@ -224,8 +229,7 @@ def _with_carrying(settings: RunSettings, seed: int, rng: Random) -> RunSettings
         clean_forcibly=True,
         disk_files=tuple(smallest * rng.choice((1, 1, 2, 4)) for _ in range(settings.nodes)),
         segment_bytes=256 * KIB,
-        # `Operator` changes the members in the other runs.
-        replaces=seed % 4 > 0 and rng.random() < 0.4,
+        replaces=not changes_members(seed) and rng.random() < 0.4,
         archive=False,
         expiry=False,
         may_void=False,
