@@ -230,7 +230,8 @@ async def test_a_step_of_a_survey_does_not_grow_with_the_groups(
         await asyncio.gather(*(create(SubscriptionGroupConfig(group_name=n)) for n in names))
         await leader.node.put_offsets({(n, "Orders", q): 0 for n in names for q in range(8)})
         await group.send("Orders")
-        query, steps = leader.node.query_offset, [0]
+        popped = leader.delivery.popped
+        query, steps = popped.unfinished, [0]  # it is asked for every queue
 
         def counted(*place):
             if not steps[-1]:
@@ -238,7 +239,7 @@ async def test_a_step_of_a_survey_does_not_grow_with_the_groups(
             steps[-1] += 1
             return query(*place)
 
-        monkeypatch.setattr(leader.node, "query_offset", counted)
+        monkeypatch.setattr(popped, "unfinished", counted)
         monkeypatch.setattr(budget, "_ITERATION_MS", 0)
         reports = await leader.requests.groups.watch.reports()
 
