@@ -109,10 +109,13 @@ class HoldSurvey:
                     by_group = lags[topic, strength]
                     by_group[group] = by_group.get(group, 0) + end - first
             young, size = await self._first_young(key, scope), 0
+            # Holders with equal offsets must get equal numbers, although sends go on meanwhile.
+            measured: dict[int, _Span] = {}
             for strength, first in lowest.items():
                 start = max(first, _FIRM_FROM.get(strength, young))
-                whole = await self._span(key, first, scope)
-                firm = whole if start == first else await self._span(key, start, scope)
+                for offset in {first, start} - measured.keys():
+                    measured[offset] = await self._span(key, offset, scope)
+                whole, firm = measured[first], measured[start]
                 if whole.number:
                     spans[topic, strength].append((whole, firm))
                 if firm.number:
