@@ -18,6 +18,7 @@ from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.dledger.store.segments import Segments
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, HALF_TOPIC
 
 from .admission import CLEANING_ROOM, Append, floors, highest_taken, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
@@ -146,6 +147,8 @@ class DiskGauge:
         """Why a topic takes no sends although the disks have room for them; None if it does."""
         if topic not in self.closed:
             return None
+        if topic == HALF_TOPIC and CHECK_MAX_TIME_TOPIC in self.closed:
+            topic = CHECK_MAX_TIME_TOPIC
         return _REFUSED + refusal_text(self.unread, topic, self._config.broker_cluster_name)
 
     def pop_refusal(self, group: str) -> str | None:
