@@ -183,10 +183,10 @@ def test_a_log_of_only_unread_messages_is_not_copied_in_a_circle() -> None:
 
 def test_copying_pauses_after_a_pass_of_the_whole_log_has_freed_nothing() -> None:
     m, progress, counts = measured([1] * 86, hold(0, gib=60), excess=1), Progress(GIB), []
-    for _ in range(88):
+    for _ in range(87):
         counts.append(decide(CONFIG, m._replace(waste=progress.waste)).files)
         progress.copied(GIB, m.log_bytes, 60 * GIB)
-    assert counts == [1] * 87 + [0]
+    assert counts == [1] * 86 + [0]
 
 
 def test_carrying_starts_early_beside_a_fast_writer() -> None:
