@@ -9,6 +9,7 @@ from unittest.mock import patch
 from ledgermq.broker import app as broker_app
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.retention.room.limits import DiskUse
+from ledgermq.broker.retention.room.unfreed_space import UnfreedSpace
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.support import until
@@ -47,7 +48,11 @@ def small_disks() -> Iterator[dict[str, int]]:
         size = next((n for part, n in sizes.items() if part in str(folders[0])), DISK_BYTES)
         return [DiskUse(used, max(size - used, 0))]
 
-    with patch.object(broker_app, "read_disks", read_disks):
+    # Unlike a real disk, this one frees a file with its name, before a broker measures the effect.
+    with (
+        patch.object(broker_app, "read_disks", read_disks),
+        patch.object(UnfreedSpace, "removed", lambda *_: None),
+    ):
         yield sizes
 
 
