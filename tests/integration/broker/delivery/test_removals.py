@@ -34,7 +34,7 @@ from .test_unread import KEEP, create
 @pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
 @pytest.mark.thorough
 async def test_copies_of_a_dense_backlog_never_fill_the_disk(tmp_path: Path, kind: Any) -> None:
-    """The backlog takes 12 files, and the log 88 % of the disk, so its removal is forced."""
+    """The backlog takes 12 files, and the log 92 % of the disk, so its removal is forced."""
     async with kind(tmp_path, **SETTINGS) as broker:
         app = await leader_of(broker)
         await create(broker, app, "T", KEEP)
@@ -47,9 +47,9 @@ async def test_copies_of_a_dense_backlog_never_fill_the_disk(tmp_path: Path, kin
         gauge, sizes = app.engine.gauge, []
         log_bytes = gauge.log_bytes
         gauge.listeners.append(lambda: sizes.append(gauge.log_bytes))
-        limit_disk(app, 26)
+        limit_disk(app, 25)
         await until(lambda: app.engine.begin_pos > 12 * FILE_BYTES, what="the removals")
-        assert log_bytes < max(sizes) < 26 * FILE_BYTES
+        assert log_bytes < max(sizes) < 25 * FILE_BYTES
         assert [m.body for m in await pop_all(broker, app)] == bodies
 
 

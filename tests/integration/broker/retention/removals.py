@@ -2,6 +2,7 @@
 
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.retention.room.limits import DiskUse
@@ -44,6 +45,8 @@ def limit_disk(app: BrokerApp, files: int) -> None:
     """Give the log a disk of its own, with the size of so many files."""
     gauge = app.engine.gauge
     gauge._read = lambda: [DiskUse(gauge.log_bytes, max(files * FILE_BYTES - gauge.log_bytes, 0))]
+    # Unlike a real disk, this one frees a file's space before the gauge measures the removal.
+    gauge.unfreed.removed = Mock()
     gauge.measure()
 
 

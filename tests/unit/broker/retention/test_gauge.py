@@ -98,7 +98,9 @@ def test_disk_use_is_that_of_the_fullest_disk_and_includes_roots_reserve(tmp_pat
     [
         pytest.param(Demands(), (10, 4, 1 / 32, 1 / 32), id="nothing waits for room"),
         pytest.param(Demands(GIB, 0, True), (10, 4, 2 + 1 / 16, 1), id="the oldest file must go"),
-        pytest.param(Demands(8 * GIB, 0, True), (11.032, 10.032, 9.032, 1), id="a large working room"),
+        pytest.param(
+            Demands(8 * GIB, 0, True), (11.032, 10.032, 9.032, 1), id="a large working room"
+        ),
         pytest.param(Demands(0, 20 * GIB), (30, 4, 1 / 32, 1 / 32), id="room for a drain"),
     ],
 )
