@@ -215,7 +215,9 @@ class BrokerMetrics:
             config.broker_permission,
         )
         metadata = self.engine.metadata
-        figures.gauge("rocketmq_topic_number", "Topics", len(metadata.topics))
+        figures.gauge(
+            "rocketmq_topic_number", "Topics", len(metadata.topics) - metadata.has_parcels
+        )
         figures.gauge("rocketmq_consumer_group_number", "Consumer groups", len(metadata.groups))
         figures.gauge(
             "ledgermq_disk_used_ratio", "Used share of the log's disk, 0 to 1", info.disk_used_ratio

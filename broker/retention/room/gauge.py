@@ -58,8 +58,8 @@ def read_disks(boot_id: str, *folders: Path) -> list[DiskUse]:
     """
     there = (next(p for p in (folder, *folder.parents) if p.exists()) for folder in folders)
     machine, found = zlib.crc32(boot_id.encode()) << 32, []
-    for device, path in {path.stat().st_dev: path for path in there}.items():
-        total, used, free = shutil.disk_usage(path)
+    for path in dict.fromkeys(there):  # with quotas, the folders of one device may differ
+        (total, used, free), device = shutil.disk_usage(path), path.stat().st_dev
         found.append(DiskUse(used, free, total - used - free, machine and machine ^ device))
     return found
 
