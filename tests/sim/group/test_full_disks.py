@@ -110,7 +110,10 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
             await consumer._process(await consumer._pop(2000))
             # As a heartbeat does.
             group.leader().call(group.leader().replica.node.commit_offset, *to[:2], LAST_USE_ID, 1)
-            while not is_refused():
+            await top_up()
+
+        async def top_up() -> None:
+            while not (group.leader() and to.topic in group.leader().replica.gauge.closed):
                 await send()
 
         def commit(offset: int) -> None:
@@ -127,6 +130,10 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
             commit(step)
             world.run(210 * MS)
         assert group.leader().replica.gauge.takes(Append.RESCUE)
+        # A message takes fewer bytes in a parcel, so the topic may accept some more.
+        unread = len(group.deliveries.missing())
+        assert world.run_until(traffic._spawn(top_up()).done, 30 * S)
+        assert len(group.deliveries.missing()) < 1.25 * unread
         assert f"consumer group {to.group} holds" in group.leader().replica.gauge.any_refusal
         if way == "read":
             consumer.is_draining = True
