@@ -21,8 +21,8 @@ def measured(code: int) -> DiskMeasured:
     return DiskMeasured(report, 100 if report.is_full else None)
 
 
-def percents(m: Member) -> tuple[int, ...]:
-    return tuple(report.percent for report in m.core.disk_reports)
+def percents(m: Member) -> dict[NodeId, int]:
+    return {peer: report.percent for peer, report in m.core.follower_disks.items()}
 
 
 def test_heartbeat_reply_reports_how_full_the_disk_is() -> None:
@@ -32,30 +32,19 @@ def test_heartbeat_reply_reports_how_full_the_disk_is() -> None:
     assert m.sent(HeartbeatReply, N1) == [HeartbeatReply(N0, 1, 7, disk_percent=83)]
 
 
-@pytest.mark.parametrize(
-    ("own", "first", "second", "fullest", "needed"),
-    [
-        (10, 20, 30, 30, 20),
-        (10, 86, 30, 86, 30),
-        (91, 20, 30, 91, 30),
-        (0, 0, 0, 0, 0),
-    ],
-)
-def test_leader_knows_the_fullest_disk_of_the_group(
-    own: int, first: int, second: int, fullest: int, needed: int
-) -> None:
+def test_leader_knows_the_disks_of_its_followers() -> None:
     m, _ = synced()
-    m.step(measured(own))
-    told(m, N1, first)
-    told(m, N2, second)
-    assert percents(m) == (fullest, needed)
+    m.step(measured(10))
+    told(m, N1, 86)
+    told(m, N2, 30)
+    assert percents(m) == {N1: 86, N2: 30}
 
 
 def test_last_reported_percentage_counts() -> None:
     m, _ = synced()
     told(m, N1, 90)
     told(m, N1, 40)
-    assert percents(m) == (40, 0)
+    assert percents(m) == {N1: 40, N2: 0}
 
 
 def test_disk_of_silent_follower_does_not_count() -> None:
@@ -64,7 +53,7 @@ def test_disk_of_silent_follower_does_not_count() -> None:
     told(m, N1, 90)
     for _ in range(10):
         told(m, N2, 20, after_ms=100)
-    assert percents(m) == (20, 20)
+    assert percents(m) == {N2: 20}
 
 
 @pytest.mark.parametrize("code", [0, 85, 100, 101])
@@ -78,15 +67,15 @@ def test_new_session_resets_disk_percentage() -> None:
     m, _ = synced()
     told(m, N1, 90)
     m.step(LinkUp(N1))
-    assert percents(m) == (0, 0)
+    assert percents(m) == {N1: 0, N2: 0}
     told(m, N1, 70)
-    assert percents(m) == (70, 0)
+    assert percents(m) == {N1: 70, N2: 0}
 
 
-def test_follower_knows_only_its_own_disk() -> None:
+def test_follower_knows_no_other_disk() -> None:
     m = member()
     m.step(measured(55))
-    assert percents(m) == (55, 55)
+    assert percents(m) == {}
 
 
 # --- members with full disks ----------------------------------------------------------------------
