@@ -1,4 +1,4 @@
-"""A topic's read queues cover its write queues, and the backlog that consumer groups hold."""
+"""A topic's read queues cover its write queues, and its unread messages."""
 
 import json
 from operator import attrgetter
@@ -48,6 +48,33 @@ async def test_the_messages_for_a_first_worker_stay_readable(site):
     assert await counts(site) == (3, 1)
     async with Consumer("stock", "Wide", site.where) as consumer:
         await (await anext(aiter(consumer))).ack()
+    await site.admin.create_topic("Wide", queues=1)
+    assert await counts(site) == (1, 1)
+
+
+async def read_one(site):
+    async with Consumer("stock", "Wide", site.where) as consumer:
+        await (await anext(aiter(consumer))).ack()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "updateSubGroup -g stock --attributes +hold.unread=false",
+        "deleteSubGroup -g stock --yes",
+        pytest.param("updateSubGroup -g stock --attributes +health.muted=true", marks=thorough),
+        pytest.param("updateTopic -t Wide -a +hold.unread=false", marks=thorough),
+    ],
+)
+async def test_a_backlog_that_is_not_held_stays_readable_until_it_is_read(site, change):
+    await wide(site)
+    await site.brokers.send("Wide", queue_id=0)
+    await read_one(site)
+    assert (await mqadmin(*change.split(), "-n", site.where, "-c", CLUSTER)).code == 0
+    await site.brokers.send("Wide", queue_id=2)
+    await site.admin.create_topic("Wide", queues=1)
+    assert await counts(site) == (3, 1)
+    await read_one(site)
     await site.admin.create_topic("Wide", queues=1)
     assert await counts(site) == (1, 1)
 
