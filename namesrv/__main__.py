@@ -5,9 +5,11 @@ from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
+from ledgermq.base.net.own_machine import HOW_TO_OPEN
 from ledgermq.base.override import override
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading
+from ledgermq.remoting.acl.access import Access
 
 from .app import NamesrvApp
 from .config import NamesrvConfig, read_config
@@ -44,6 +46,13 @@ class _NameServer(OnePortProgram[NamesrvConfig]):
                 "-n has no effect: name servers do not communicate with each other"
             )
         return reading
+
+    @override
+    def access_warnings(self, config: NamesrvConfig, access: Access) -> list[str]:
+        found = super().access_warnings(config, access)
+        if not config.serves_others:
+            found.append(f"this name server serves only its own machine. {HOW_TO_OPEN}")
+        return found
 
     @override
     def make_server(self, config: NamesrvConfig) -> NamesrvApp:

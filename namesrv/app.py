@@ -77,6 +77,8 @@ class NamesrvApp:
             ),
             tls=tls,
             refusal=config.refusal,
+            # Java's clients stay with a name server for as long as its connection is open.
+            closes_refused=True,
         )
         self._metrics = MetricsServer(self._figures, files.certificates)
         self._rules_timer: asyncio.TimerHandle | None = None

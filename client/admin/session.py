@@ -158,8 +158,8 @@ class Session:
     async def _ask_all(
         self, code: int, header: Header | None, body: bytes
     ) -> RemotingCommand | str:
-        """Return the response of the first name server that responds, or why none does."""
-        problems = []
+        """Return the response of the first name server that serves us, or why none responds."""
+        problems, refusal = [], None
         asked = ask_in_turn(
             self._name_servers, lambda a: self._request(a, _command(code, header, body))
         )
@@ -168,11 +168,16 @@ class Session:
                 if isinstance(answer, LedgerMQError):
                     problems.append(str(answer))
                     continue
+                if answer.code == ResponseCode.NO_PERMISSION:  # another one may be open
+                    refusal = refusal or BrokerRefused(address, answer.code, answer.remark)
+                    continue
                 self.ask_first(address)
                 try:
                     return require_success(answer)
                 except PeerError as e:
                     raise BrokerRefused(address, e.code, e.remark) from None
+        if refusal:
+            raise refusal
         return "; ".join(problems)
 
     async def update_name_servers(

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.namesrv.__main__ import main
-from ledgermq.namesrv.config import read_config
+from ledgermq.namesrv.__main__ import _NameServer, main
+from ledgermq.namesrv.app import NamesrvApp
+from ledgermq.namesrv.config import NamesrvConfig, read_config
 from tests.support import free_ports
 from tests.support.output import read_line
 
@@ -151,7 +152,7 @@ def test_starts_logs_and_stops(conf, tmp_path, number):
         out, err = process.communicate(timeout=20)
 
     assert (process.returncode, out) == (0, "")
-    assert err.count("\n") == err.count(f"everybody who reaches port {port} can read") == 1
+    assert err.count("\n") == err.count("serves only its own machine") == 1
     log = (tmp_path / "namesrv.log").read_text()
     assert f"name server listens on 0.0.0.0:{port}" in log
     assert BOOT_LINE.format(port) in log, "the guides look for it there"
@@ -210,3 +211,10 @@ def test_refuses_to_run_without_assertions(conf, tmp_path):
 
     assert process.returncode == 1
     assert "start it without -O" in err
+
+
+@pytest.mark.parametrize(("address", "count"), [("", 1), ("127.0.0.1", 0)])
+async def test_a_closed_name_server_says_so_at_its_start(address, count):
+    config = NamesrvConfig(bind_address=address)
+    warnings = _NameServer("namesrv", "").access_warnings(config, NamesrvApp(config).access)
+    assert sum("serves only its own machine" in text for text in warnings) == count
