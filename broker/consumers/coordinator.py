@@ -12,6 +12,7 @@ from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.consumers.health.obstacles import Obstacles
 from ledgermq.broker.consumers.health.queues import Queues
 from ledgermq.broker.consumers.health.watch import ConsumerWatch
+from ledgermq.broker.delivery.deleted_topics import Deletion, store_deletion
 from ledgermq.broker.delivery.ended_retries import ended_row
 from ledgermq.broker.delivery.pop.retries import is_needed_by_others, retry_owners, retry_queues
 from ledgermq.broker.delivery.services import DeliveryServices
@@ -89,6 +90,7 @@ class Coordinator(BrokerService):
         switches: LiteSwitches,
     ) -> None:
         node, reader, popped = engine.node, engine.reader, delivery.popped
+        self._delivery = delivery
         self.config, self.engine, self.metadata = config, engine, engine.metadata
         self.node, self.reader, self.writer = node, reader, writer
         self.clients, self.popped = clients, popped
@@ -259,6 +261,7 @@ class Coordinator(BrokerService):
                 names.append(retry)
         async with self.popped.overruled(lambda queue: queue.topic in names or queue in shared):
             leases = set(self.popped.leases_of(lambda queue: queue.topic in names))
+            deletion = Deletion(self.node.records.store_ms(), self.engine.end_pos)
             for name in names:
                 # A stopped group may have only a moment, or offsets that are not in the log yet.
                 known_here = map(Holder, self.node.groups_with_rows(name))
@@ -272,3 +275,6 @@ class Coordinator(BrokerService):
         await self.popped.end_leases(leases)
         if topics.is_retry(topic):
             await self._end_waiting_retries(topic.removeprefix(RETRY_PREFIX))
+        elif topic in names and not self._delivery.delayed.is_idle:
+            # This comes last, so a deletion that fails drops no message of a topic that remains.
+            await store_deletion(self.node, topic, deletion, self._delivery.rules.longest_delay_ms)

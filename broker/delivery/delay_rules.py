@@ -112,6 +112,11 @@ class DelayRules:
         """Maximum delay of a timer message."""
         return self._config.timer_max_delay_sec * 1000
 
+    @property
+    def longest_delay_ms(self) -> int:
+        """Maximum delay of any message, with a timer or a level."""
+        return max(self.max_delay_ms, *self._levels_ms)
+
     # --- new messages -------------------------------------------------------------------------
 
     def hold(self, message: OutgoingRecord) -> OutgoingRecord:

@@ -122,6 +122,8 @@ async def restore_topic(
         output.print_line(
             f"Delayed messages that came due while {topic} did not exist were dropped. Later ones"
             f" and open transactions still go to {topic}: do not send them again."
+            if name == topic
+            else f"Delayed messages and open transactions of {topic} do not go to {name}."
         )
 
 
