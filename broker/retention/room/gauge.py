@@ -147,6 +147,8 @@ class DiskGauge:
         """Why a topic takes no sends although the disks have room for them; None if it does."""
         if topic not in self.closed:
             return None
+        if self._refusal and self._is_crowded:
+            return self._refusal
         if topic == HALF_TOPIC and CHECK_MAX_TIME_TOPIC in self.closed:
             topic = CHECK_MAX_TIME_TOPIC
         return _REFUSED + refusal_text(self.unread, topic, self._config.broker_cluster_name)
@@ -365,10 +367,16 @@ class DiskGauge:
         if reason or self.closed or self.action.blocking:  # room may return without an append
             self.hurry()
 
+    @property
+    def _is_crowded(self) -> bool:
+        """Whether other files leave no room for sends, even without any complete log file."""
+        return self.slack() + self.log_bytes - self.end_pos % self._file_bytes < 0
+
     def _reason(self, *, is_own: bool) -> str:
         """Return why no topic takes sends."""
         blocking = [hold.topic for hold in self.action.blocking]
-        if topic := self._largest(self.closed) or self._largest(blocking):
+        topic = self._largest(self.closed) or self._largest(blocking)
+        if topic and not self._is_crowded:
             return refusal_text(self.unread, topic, self._config.broker_cluster_name)
         if is_own and self.use.free < self.limits.full:
             return full_text(self._config, self.use)

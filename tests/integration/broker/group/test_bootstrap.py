@@ -147,7 +147,7 @@ async def remove_log_files(group: Brokers, number: int) -> dict[str, list[Path]]
     """Fill four log files, stop the nodes, and remove one file of each; return the later ones."""
     await group.create_topic("T")
     for count in range(12):
-        await group.send("T", bytes([count]) * 20_000)
+        await group.send("T", bytes([count]) * 19_000)
     await group.same_metadata()
     folders = {name: app.config.dledger_data_dir for name, app in group.apps.items()}
     for name in folders:
