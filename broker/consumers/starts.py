@@ -15,7 +15,7 @@ class Accepts(NamedTuple):
 
     Attributes:
         opened: start at the moment when a `PullConsumer` of the group was opened.
-        young: start at 0 while the queue's first message is in memory, as RocketMQ does.
+        young: start at 0 while the first message is in memory, as RocketMQ does, or in a parcel.
         subscribed: start at the moment when the first member subscribed; see `latest.py`.
         first: without such a moment, start at the first message.
     """
@@ -47,7 +47,7 @@ def start_of(
     ms = node.query_offset(group, topic, SUBSCRIBED_ID)
     if ms and accepts.opened and node.query_offset(group, topic, OPENED_ID):
         return Moment(ms, is_opened=True)
-    if accepts.young and not first and reader.first_in_memory(topic, queue_id):
+    if accepts.young and not first and reader.is_young(topic, queue_id):
         return 0
     if ms:
         return Moment(ms) if accepts.subscribed else None

@@ -80,6 +80,13 @@ async def test_pulls_get_the_same_records_after_two_carries_and_a_kill(broker: B
     assert (await ask(broker, pull_request("T", 3), 21)).ext["nextBeginOffset"] == "4"
 
 
+async def test_a_first_worker_with_javas_default_start_gets_them(broker: Broker) -> None:
+    await send(broker, range(3))
+    await remove_files(broker)
+    assert await offset_of(broker, Code.QUERY_CONSUMER_OFFSET, consumerGroup="CG") == 0
+    assert numbers(await ask(broker, pop_request(initMode=1))) == [0, 1, 2]
+
+
 async def test_filters_select_among_carried_messages(broker: Broker) -> None:
     await send(broker, range(9))
     await remove_files(broker)

@@ -33,6 +33,6 @@ def test_start(facts, rows, accepts, expected):
     )
     reader = SimpleNamespace(
         known_first_offset=lambda *_: 7 * ("trimmed" in facts),
-        first_in_memory=lambda *_: "young" in facts,
+        is_young=lambda *_: "young" in facts,
     )
     assert start_of(node, reader, ("G", "T", 0), accepts) == expected

@@ -273,11 +273,11 @@ def test_first_message_is_new_although_the_file_system_does_not_know_what_is_cac
     disk, reader = replica.log.host.disk, replica.reader
     monkeypatch.setattr(disk, "pread_cached", lambda *_: None)
     monkeypatch.setattr(disk, "can_ask_cache", can_ask_cache)
-    assert reader.first_in_memory("T", 0), "all of a short log is in memory"
-    assert reader.first_in_memory("U", 0), "a queue without messages"
+    assert reader.is_young("T", 0), "all of a short log is in memory"
+    assert reader.is_young("U", 0), "a queue without messages"
     # As if the log was longer than the memory, with the topic in its newest part.
     monkeypatch.setattr(reader, "is_recent", bool)
-    assert reader.first_in_memory("T", 0) is not can_ask_cache
+    assert reader.is_young("T", 0) is not can_ask_cache
 
 
 # --- the begin --------------------------------------------------------------------------------
@@ -308,7 +308,7 @@ async def test_below_the_begin(replica: Replica) -> None:
     assert await reader.offset_by_time("T", 0, 0, True) == begin
     assert await reader.offset_by_time("T", 0, 1 << 50, False) == 30
     assert await reader.read_record(48) is None
-    assert not reader.first_in_memory("T", 0)
+    assert not reader.is_young("T", 0)
 
 
 @pytest.mark.parametrize("rebuild", [False, True], ids=["kept files", "rebuilt files"])
