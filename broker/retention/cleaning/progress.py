@@ -5,8 +5,10 @@ from typing import Final
 # Bytes per second, until so many bytes of one file have been measured.
 _ASSUMED_RATE, _MEASURED_BYTES = 50e6, 8 << 20
 _SAMPLE_MS: Final = 500
-# The time from a carried file to the space that it frees.
+# The time from a carried file to the space that it frees, until that has been measured.
 _REMOVAL_S: Final = 0.5
+# The weight of the last file in that time. Several files may share one survey and one removal.
+_NEWEST_SHARE: Final = 1 / 4
 
 
 class Progress:
@@ -20,6 +22,10 @@ class Progress:
         self._file_bytes = file_bytes
         self._carry_rate = _ASSUMED_RATE
         self._carried_bytes = 0
+        # What each file takes beside its copies: surveys, commits and the removal.
+        self._file_s = _REMOVAL_S
+        # Since when the next file is wanted; None: no unread messages wait to be carried.
+        self._since_ms: int | None = None
         # The rate of all other appends, and their total at the last sample, with its time.
         self._append_rate = 0.0
         self._sample: tuple[int, int] | None = None
@@ -34,7 +40,11 @@ class Progress:
         if now_ms - since_ms >= _SAMPLE_MS:
             self._append_rate = max(total - before, 0) * 1000 / (now_ms - since_ms)
             self._sample = total, now_ms
-        return self._append_rate / self._carry_rate
+        return self._append_rate * self._seconds(1)
+
+    def _seconds(self, size: int) -> float:
+        """Return how long it takes to carry so many bytes out of files that have no others."""
+        return size / self._carry_rate + size / self._file_bytes * self._file_s
 
     def send_rate(self, slack: float, moved: int) -> float:
         """Return the bytes per second at which sends leave a part of the slack.
@@ -42,13 +52,22 @@ class Progress:
         In the worst case, nothing is freed until all `moved` bytes are carried. The slack shrinks
         meanwhile, and this rate with it.
         """
-        return max(2 * slack / (_REMOVAL_S + moved / self._carry_rate), 1.0)
+        return max(2 * slack / (_REMOVAL_S + self._seconds(moved)), 1.0)
 
-    def carried(self, size: int, took_ms: int) -> None:
-        """Record the parcels of a file."""
+    def follow(self, now_ms: int, *, is_carrying: bool) -> None:
+        """Record whether files wait for their removal; only that time counts as theirs."""
+        if not is_carrying or self._since_ms is None:
+            self._since_ms = now_ms if is_carrying else None
+
+    def carried(self, size: int, took_ms: int, now_ms: int) -> None:
+        """Record the parcels of a file. The time since the last one includes a removal."""
         self._carried_bytes += size
         if size >= _MEASURED_BYTES:
             self._carry_rate = size * 1000 / max(took_ms, 1)
+        if self._since_ms is not None:
+            rest_s = max((now_ms - self._since_ms) / 1000 - size / self._carry_rate, 0)
+            self._file_s += (rest_s - self._file_s) * _NEWEST_SHARE
+            self._since_ms = now_ms
 
     def copied(self, size: int, log_bytes: int, moved: int) -> None:
         """Record all copies out of a file. A pass over the whole log shows their overhead."""

@@ -8,9 +8,8 @@ hole has only read messages, and is hidden.
 import asyncio
 import logging
 import struct
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from ledgermq.base import budget
@@ -84,8 +83,8 @@ class Catalog:
         self._next = 0
         # The results of `decided` and `begin_pos` at the last complete scan.
         self._scanned = self._swept = -1
-        # `Directory.before_pos` and the size of the newest parcels.
-        self._recent: deque[tuple[int, int]] = deque()
+        # `Directory.before_pos` and the size of the newest parcels, by their queue offsets.
+        self._recent: dict[int, tuple[int, int]] = {}
         self._damaged_pos = -1
         self._tables: dict[int, Table] = {}
         self._cached_units = 0
@@ -98,7 +97,7 @@ class Catalog:
         """Return the queue of the parcels; start from scratch if a snapshot has replaced it."""
         own = self._dispatched.queues.by_key.get(PARCEL_QUEUE)
         if own is not self._own:
-            self._own, self._queues, self._tables, self._recent = own, {}, {}, deque()
+            self._own, self._queues, self._tables = own, {}, {}
             self._next, self._scanned, self._cached_units = 0, -1, 0
         return own
 
@@ -170,7 +169,7 @@ class Catalog:
             return
         if own is not self._follow():
             return
-        self._recent.append((directory.before_pos, unit.size))
+        self._recent[offset] = directory.before_pos, unit.size
         for run, at in directory.runs:
             key, stop = (run.topic, run.queue_id), run.first + run.number
             if parcel.stamp >= self._view.created(run.topic):
@@ -184,9 +183,20 @@ class Catalog:
     def in_transit(self, begin_pos: int) -> int:
         """Return the bytes of the parcels whose originals are in a log that begins there."""
         recent, kept_pos = self._recent, min(begin_pos, self._view.begin_pos())
-        while recent and recent[0][0] < kept_pos:
-            recent.popleft()
-        return sum(size for before_pos, size in recent if before_pos > begin_pos)
+        while recent and recent[first := next(iter(recent))][0] < kept_pos:
+            del recent[first]
+        return sum(size for before_pos, size in recent.values() if before_pos > begin_pos)
+
+    @contextmanager
+    def expecting(self, offset: int, before_pos: int, size: int) -> Iterator[None]:
+        """A context for the append of the parcel at this offset, which is in transit at once."""
+        self._recent[offset] = before_pos, size
+        try:
+            yield
+        except BaseException:
+            if offset >= self._next:
+                self._recent.pop(offset, None)
+            raise
 
     def queues(self) -> list[QueueKey]:
         """Return the queues that may have carried messages."""

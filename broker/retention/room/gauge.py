@@ -89,6 +89,8 @@ class DiskGauge:
         closed: the topics that take no sends.
         spare_bytes: the size of the spare file, which causes no removal.
         step_bytes, due_pos: the growth of the log until the next measurement, and its end then.
+        staged_pos: returns the end of the log with the appends that are not written yet.
+        judged_pos: an append that ends there or later must be followed by `judge`.
         unfreed: what the removals since the disk last had room have not freed.
         in_transit: returns the bytes of the parcels whose originals a log still has if it begins at
             a position. They count as free, because the next removal returns them.
@@ -123,7 +125,8 @@ class DiskGauge:
         self.closed: Collection[str] = ()
         self.pacer = Pacer()
         self.spare_bytes = 0
-        self.step_bytes = self.due_pos = math.inf
+        self.step_bytes = self.due_pos = self.judged_pos = math.inf
+        self.staged_pos: Callable[[], int] = lambda: self.end_pos
         self.in_transit: Callable[[int], int] = lambda _begin_pos: 0
         self.listeners: list[Callable[[], None]] = []
         self._highest = Append.SEND
@@ -190,7 +193,7 @@ class DiskGauge:
 
         With `begin_pos`, it is the room after all nodes have removed the files before it.
         """
-        end_pos, found = self.end_pos, []
+        end_pos, found = self.staged_pos(), []
         for disk in (one for one in self.disks if one.is_up):
             free = disk.space - (end_pos - max(disk.begin_pos, begin_pos or 0))
             found.append(free - last_bytes(disk.size, self._file_bytes) / 2)
@@ -223,7 +226,7 @@ class DiskGauge:
         return self._free(without_other_files(self.disks)) if is_making_room else []
 
     def _free(self, disks: Sequence[Disk] = ()) -> list[tuple[Disk, int]]:
-        begin_pos, end_pos = self.measured.begin_pos, self.end_pos
+        begin_pos, end_pos = self.measured.begin_pos, self.staged_pos()
         log_bytes = end_pos - begin_pos - self.in_transit(begin_pos)
         return [(disk, disk.space - log_bytes) for disk in disks or self.disks if disk.is_up]
 
@@ -307,7 +310,7 @@ class DiskGauge:
             log.error("sends to %s are refused: %s", topic, self.topic_refusal(topic))
         elif before and not closed:
             log.warning("unread messages no longer refuse the sends to any topic")
-        self._judge()
+        self.judge()
 
     def _largest(self, topics: Collection[str]) -> str:
         sizes = self.unread.sizes
@@ -331,8 +334,7 @@ class DiskGauge:
         self.measured = Measured(
             use.size, use.free, use.device, *bounds, *unfreed, self.spare_bytes
         )
-        self.disks, self.quorum = self._group_disks(self.measured)
-        self._judge()
+        self.judge()
         for listener in self.listeners:
             listener()
 
@@ -346,7 +348,12 @@ class DiskGauge:
         if unfreed.is_futile and not was_futile:
             log.error("%s, so only expired ones go; see mqadmin doctor", self.futile_removal)
 
-    def _judge(self) -> None:
+    def judge(self) -> None:
+        """Decide which appends the disks take. It needs no I/O, because no append changes a space.
+
+        So a burst of appends is stopped before it is written, however late its commit is.
+        """
+        self.disks, self.quorum = self._group_disks(self.measured)
         demands, file_bytes = self.action.demands, self._file_bytes
         taken = [highest_taken(free, floors(d, demands, file_bytes)) for d, free in self._free()]
         self._highest = Append(int(min(taken[0], of_majority(taken, self.quorum))))
@@ -358,6 +365,7 @@ class DiskGauge:
         least = min(_SHARE_OF_FILE * file_bytes, _STEP_BYTES, self.use.free / 4)
         self.step_bytes = max(step, least)
         self.due_pos = self.measured.end_pos + self.step_bytes
+        self.judged_pos = self.staged_pos() + self.step_bytes
         reason = None if self.takes(Append.SEND) else self._reason(is_own=taken[0] < Append.SEND)
         if reason and not self._refusal:
             log.error("sends are refused from now on: %s", reason)

@@ -145,4 +145,6 @@ FOUND = [
     Found(0x8B1, "the log outgrew the disk of a learner, which then never caught up"),
     Found(0x8F3, "simulation: the set-up waited for a backlog that the smallest disk refused"),
     Found(0x9C4, "simulation: other files filled the disk of one of only two voters"),
+    Found(0xA32, "a burst filled the smallest disk, because only commits caused a measurement"),
+    Found(0x9FB, "a burst took the working room; later, a leader counted no follower's disk"),
 ]

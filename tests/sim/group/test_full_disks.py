@@ -70,18 +70,18 @@ def test_every_kept_message_is_delivered(kind: str, size: int, seed: int) -> Non
 
 @pytest.mark.traceback("this node stops: ")
 @pytest.mark.parametrize(
-    ("seed", "size", "way"),
+    ("seed", "size", "way", "commits"),
     [
-        (1, 3000, "read"),
-        (1, 3000, "delete"),
+        (1, 3000, "read", 80),
+        pytest.param(1, 3000, "delete", 1400, marks=pytest.mark.thorough),
         *(
-            pytest.param(seed, size, way, marks=pytest.mark.thorough)
+            pytest.param(seed, size, way, 1400, marks=pytest.mark.thorough)
             for seed, size, way in product((2, 4, 5), (50, 700), ("read", "delete"))
         ),
     ],
 )
 def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one story
-    seed: int, size: int, way: str
+    seed: int, size: int, way: str, commits: int
 ) -> None:
     """Meanwhile another consumer group commits all the time, and nodes fail."""
     with closing(Group(seed, SETTINGS)) as group:
@@ -110,10 +110,15 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
             await consumer._process(await consumer._pop(2000))
             # As a heartbeat does.
             group.leader().call(group.leader().replica.node.commit_offset, *to[:2], LAST_USE_ID, 1)
-            await top_up()
+            while not is_closed():  # meanwhile the backlog is carried, which only slows the sends
+                await send()
+                assert is_closed() or not is_refused(), group.leader().replica.gauge.any_refusal
+
+        def is_closed() -> bool:
+            return bool(group.leader()) and to.topic in group.leader().replica.gauge.closed
 
         async def top_up() -> None:
-            while not (group.leader() and to.topic in group.leader().replica.gauge.closed):
+            while not is_closed():
                 await send()
 
         def commit(offset: int) -> None:
@@ -123,7 +128,7 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
         assert world.run_until(traffic._spawn(fill()).done, 60 * S)
         assert len(group.deliveries.missing()) > 100
         run.nemesis.start()
-        for step in range(1400):
+        for step in range(commits):
             if step == 40:
                 run.nemesis.stop()
                 run.recover()

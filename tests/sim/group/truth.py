@@ -6,6 +6,7 @@ this one.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
+from itertools import islice, takewhile
 from typing import NamedTuple
 
 from ledgermq.broker.retention.parcels.format import unpack
@@ -195,8 +196,13 @@ class Truth:
         return created is not None and created < place.index
 
     def is_stored(self, place: Place) -> bool:
-        """Return whether the log still has a message."""
-        return self.last_index(place) >= self.metadata.log_begin
+        """Return whether the log still has a message; a carried one expires with any later one."""
+        begin = self.metadata.log_begin
+        if not place.index < begin <= self.last_index(place) or not self.has_topic_of(place):
+            return self.last_index(place) >= begin
+        queue = self.queue(place.topic, self.metadata.creation_index(place.topic), place.queue_id)
+        removed = takewhile(lambda one: one.index < begin, islice(queue, place.queue_offset, None))
+        return all(self.last_index(one) >= begin for one in removed)
 
     def queue(self, topic: str, created: int, queue_id: int) -> list[Place]:
         """Return the messages of a queue, by queue offset."""
