@@ -147,4 +147,6 @@ FOUND = [
     Found(0x9C4, "simulation: other files filled the disk of one of only two voters"),
     Found(0xA32, "a burst filled the smallest disk, because only commits caused a measurement"),
     Found(0x9FB, "a burst took the working room; later, a leader counted no follower's disk"),
+    Found(0x92A, "the log outgrew the disk of a dead node, of which its new leader had not heard"),
+    Found(0xAB6, "the same with a node that was cut off"),
 ]
