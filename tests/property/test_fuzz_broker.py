@@ -10,13 +10,16 @@ from hypothesis import strategies as st
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.remoting import frame
+from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.forwarding import CLIENT_FIELD, HOLD_FIELD, HOP_FIELD
 from ledgermq.remoting.request_tasks import MAX_REMARK_CHARS
 from tests.golden.captured import frames as golden_frames
 from tests.property.test_fuzz_frames import HEADERS, framed, json_like, streams
+from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.fuzz import Attacked, Stranger, attacked, documents, profiles, texts
+from tests.support.requests import send_request
 
 # Where the attack may make things: names that the checks below do not count.
 FIELDS = sorted(
@@ -67,11 +70,22 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Any:
         yield target
 
 
+async def send_well(group: Brokers) -> None:
+    """Send a message. A request may be deleting its topic; the next send creates it again."""
+
+    async def is_stored() -> bool:
+        reply = await group.ask(await group.leader(), send_request("T", b"good"))
+        assert reply.code in (ResponseCode.SUCCESS, ResponseCode.TOPIC_NOT_EXIST), reply.remark
+        return reply.code == ResponseCode.SUCCESS
+
+    await until(is_stored)
+
+
 async def still_well(group: Brokers) -> None:
     """Check that the broker serves requests and has no growing state."""
     app = await group.leader()
     assert not app.failed.done()
-    await group.send("T", b"good")
+    await send_well(group)
     assert len(app._listener.connections) <= LEFT_OVER
     for connection in app._listener.connections:
         assert not connection._waiting
@@ -154,7 +168,7 @@ def test_every_request_code_with_any_fields(
     async def attack(group: Brokers, command: RemotingCommand) -> None:
         caplog.clear()
         app = await group.leader()
-        answer, _ = await asyncio.gather(answered(app, command), group.send("T", b"good"))
+        answer, _ = await asyncio.gather(answered(app, command), send_well(group))
         if answer is not None:
             assert answer.code == 0 or answer.remark, command
             assert len(answer.remark or "") < 2 * MAX_REMARK_CHARS
