@@ -128,6 +128,10 @@ class RouteTable:
             evicted=evicted,
         )
 
+    def disks_of_others(self, broker_name: str) -> str:
+        """Return what all other broker groups have reported of their disks."""
+        return "".join(m.disks for m in self._members.values() if m.broker_name != broker_name)
+
     def witnesses(self, reg: Registration, now_ms: int) -> list[Member]:
         """Return the members whose answers `register` needs in `reg`."""
         return self.former_nodes.witnesses(reg, self._living(reg.broker_name, now_ms))
@@ -388,6 +392,7 @@ class RouteTable:
             ha_addr=reg.ha_addr,
             session=reg.session,
             version=reg.version,
+            disks=reg.disks,
             expiry_ms=reg.expiry_ms,
             deadline_ms=now_ms + reg.expiry_ms,
             is_partial=len(reg.topics) == 1 and (before is None or before.is_partial),

@@ -152,6 +152,44 @@ async def test_kept_messages_fill_the_disk_and_drain(tmp_path, nodes, size):
 
 
 @both
+async def test_a_backlog_gets_the_room_of_a_neighbours_read_messages(tmp_path, nodes):
+    """Each disk has a node of a busy broker group, and one of a quiet group."""
+    conf = {key: str(value) for key, value in CONF.items()}
+    conf["enableDLegerCommitLog"] = str(nodes > 1)
+    busy = Cluster(tmp_path / "busy", brokers=nodes, extra_conf=conf)
+    conf |= {"brokerName": "Quiet", "brokerClusterName": "Other", "namesrvAddr": busy.name_server}
+    quiet = Cluster(tmp_path / "quiet", brokers=nodes, name_servers=0, extra_conf=conf)
+    size = 60 * FILE_BYTES
+    with ExitStack() as stack:
+        for own, other in zip(busy.nodes, quiet.nodes, strict=True):
+            stack.enter_context(small_disk(own.folder / "store", size))
+            (own.folder / "store/other").mkdir()
+            (other.folder / "store").symlink_to(own.folder / "store/other")
+        stack.enter_context(busy)
+        await create(busy, "Clicks")
+        await fill(busy, "Clicks", 20_000, 0.84)
+        stack.enter_context(quiet)
+        async with Admin(busy.name_server) as admin:
+
+            async def create_tasks():
+                with suppress(ClientError):
+                    return await admin.create_topic("Tasks", queues=4, cluster="Other") or True
+
+            await until(create_tasks, 30)
+        sent = []
+        async with Producer("shop", busy.name_server) as producer:
+            with pytest.raises(ClientError, match="unread messages of Tasks"):  # noqa: PT012
+                for n in count():
+                    await producer.send("Clicks", os.urandom(20_000))
+                    await producer.send("Tasks", n.to_bytes(4) + os.urandom(20_000))
+                    sent.append(n)
+        assert 0.5 < len(sent) * 20_000 / size < 0.66
+        await takes_sends(busy, "Clicks")
+        await drain(busy, "Tasks", sent)
+        await takes_sends(busy, "Tasks")
+
+
+@both
 @pytest.mark.parametrize("forcibly", [True, False])
 @pytest.mark.parametrize(("kind", "size"), [(SimpleConsumer, 300), (Consumer, 8000)])
 async def test_delayed_messages_fill_the_disk_and_drain(tmp_path, nodes, forcibly, kind, size):

@@ -50,7 +50,7 @@ class Disk(NamedTuple):
 
     Attributes:
         limits: its part of the disk's limits.
-        begin_pos, unfreed, is_futile: see `Measured`.
+        begin_pos, unfreed, is_futile, device: see `Measured`.
         is_up: the node responds, so it counts in a majority.
     """
 
@@ -61,6 +61,7 @@ class Disk(NamedTuple):
     unfreed: int = 0
     is_futile: bool = False
     is_up: bool = True
+    device: int = 0
 
 
 def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:
@@ -76,9 +77,8 @@ def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:
         limits = DiskLimits(*(limit // count for limit in limits))
         limits = limits._replace(forced=limits.forced - own.spare)
         space = (last.free + logs) // count
-        disks.append(
-            Disk(last.size // count, space, limits, own.begin_pos, own.unfreed, own.is_futile)
-        )
+        disk = Disk(last.size // count, space, limits, own.begin_pos, own.unfreed, own.is_futile)
+        disks.append(disk._replace(device=own.device))
     return disks
 
 

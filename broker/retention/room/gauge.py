@@ -24,6 +24,7 @@ from .admission import CLEANING_ROOM, Append, floors, highest_taken, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
 from .holds import Unread, refusal_text
 from .limits import DiskLimits, DiskUse, bytes_text, full_text
+from .neighbours import Neighbour
 from .pacer import Pacer
 from .policy import Action
 from .unfreed_space import UnfreedSpace
@@ -87,6 +88,7 @@ class DiskGauge:
         disks, quorum: see `GroupDisks`.
         action, unread: the last decision of the policy, and the survey that it has used.
         closed: the topics that take no sends.
+        neighbours: see `Measurements`.
         spare_bytes: the size of the spare file, which causes no removal.
         step_bytes, due_pos: the growth of the log until the next measurement, and its end then.
         staged_pos: returns the end of the log with the appends that are not written yet.
@@ -123,6 +125,7 @@ class DiskGauge:
         self.disks, self.quorum = divide(config, [self.measured]), 1
         self.action, self.unread = Action(), Unread()
         self.closed: Collection[str] = ()
+        self.neighbours: dict[int, Neighbour] = {}
         self.pacer = Pacer()
         self.spare_bytes = 0
         self.step_bytes = self.due_pos = self.judged_pos = math.inf

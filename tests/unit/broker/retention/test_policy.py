@@ -10,6 +10,7 @@ import pytest
 from ledgermq.broker.config.load import BrokerConfig, load_config
 from ledgermq.broker.retention.cleaning.age_clock import AgeClock, local_hour
 from ledgermq.broker.retention.cleaning.progress import Progress
+from ledgermq.broker.retention.room import neighbours
 from ledgermq.broker.retention.room.disks import Disk, Measured, divide
 from ledgermq.broker.retention.room.holds import WAITING_TOPICS, Hold, Strength, Unread, Waiting
 from ledgermq.broker.retention.room.policy import LogFile, Measurements, decide
@@ -287,3 +288,34 @@ def test_retention_keys_and_their_defaults(tmp_path: Path) -> None:
     )
     assert (config.file_reserved_hours, config.delete_when) == (48, ("04", "16"))
     assert config.disk_max_used_percent == 88
+
+
+def on_shared_disk(log_gib: float, unread_gib: float, reports: str = "") -> Measurements:
+    """A log on a disk of 100 files that is 85% full, beside neighbours with these reports."""
+    m = measured([1] * int(log_gib), hold(0, gib=unread_gib))
+    shared = disk(log_gib, 85)._replace(device=7)
+    return m._replace(disks=[shared], neighbours=neighbours.decode(reports))
+
+
+def report_of(m: Measurements, config: BrokerConfig = CONFIG) -> str:
+    return neighbours.encode(decide(config, m).as_neighbour, m.disks)
+
+
+@pytest.mark.parametrize(
+    ("own", "theirs", "is_closed"), [(10, 0, False), (60, 0, False), (66, 0, True), (30, 36, True)]
+)
+def test_broker_groups_on_one_disk_share_three_quarters_of_its_room(own, theirs, is_closed):
+    busy = report_of(on_shared_disk(85 - own, theirs))
+    assert bool(decide(CONFIG, on_shared_disk(own, own, busy)).closed) == is_closed
+
+
+def test_a_neighbour_gives_no_room_elsewhere_or_if_it_keeps_its_young_files():
+    busy = on_shared_disk(75, 0)
+    keeping = report_of(busy, replace(CONFIG, clean_file_forcibly_enable=False))
+    for reports in ("", "junk", keeping, report_of(busy).replace("7:", "8:", 1)):
+        assert decide(CONFIG, on_shared_disk(10, 10, reports)).closed == {"Orders"}
+
+
+def test_neighbours_can_carry_at_the_same_time():
+    both = report_of(on_shared_disk(20, 5)) * 2
+    assert decide(CONFIG, on_shared_disk(10, 5, both)).demands.work == 3 * GIB
