@@ -31,7 +31,7 @@ async def run(count: int | None) -> None:
     """Print `count` messages, or all until cancelled."""
     seen = 0
     group = "please_rename_unique_group_name_4"
-    async with Consumer(group, {"TopicTest": "*"}, start="earliest") as consumer:
+    async with Consumer(group, {"TopicTest": "*"}) as consumer:
         print("Consumer Started.", flush=True)
         async for message in consumer:
             print(f"Receive New Messages: [{describe(message)}]", flush=True)

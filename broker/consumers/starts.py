@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.state.hidden_rows import OPENED_ID, SUBSCRIBED_ID
+from ledgermq.broker.state.hidden_rows import DISK_START_IDS, OPENED_ID, SUBSCRIBED_ID
 
 
 class Accepts(NamedTuple):
@@ -17,13 +17,11 @@ class Accepts(NamedTuple):
         opened: start at the moment when a `PullConsumer` of the group was opened.
         young: start at 0 while the first message is in memory, as RocketMQ does, or in a parcel.
         subscribed: start at the moment when the first member subscribed; see `latest.py`.
-        first: without such a moment, start at the first message.
     """
 
     opened: bool = True
     young: bool = True
     subscribed: bool = True
-    first: bool = False
 
 
 class Moment(NamedTuple):
@@ -45,10 +43,15 @@ def start_of(
     if node.stale_offsets.has_mark(group, topic):
         return first
     ms = node.query_offset(group, topic, SUBSCRIBED_ID)
-    if ms and accepts.opened and node.query_offset(group, topic, OPENED_ID):
-        return Moment(ms, is_opened=True)
-    if accepts.young and not first and reader.is_young(topic, queue_id):
+    is_opened = bool(ms and accepts.opened and node.query_offset(group, topic, OPENED_ID))
+    if not is_opened and accepts.young and not first and reader.is_young(topic, queue_id):
         return 0
-    if ms:
-        return Moment(ms) if accepts.subscribed else None
-    return first if accepts.first else None
+    if ms and (is_opened or accepts.subscribed):
+        return disk_start(node, *queue) or Moment(ms, is_opened)
+    return None
+
+
+def disk_start(node: BrokerNode, group: str, topic: str, queue_id: int) -> int | None:
+    """Return the offset that replaces a group's moment in a queue with archived messages."""
+    has_row = 0 <= queue_id < len(DISK_START_IDS)
+    return node.query_offset(group, topic, DISK_START_IDS[queue_id]) if has_row else None

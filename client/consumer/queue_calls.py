@@ -45,7 +45,7 @@ class QueueCalls(LeaderCalls):
     ) -> None:
         super().__init__(instance)
         self._deserializer = deserializer
-        self._group = group
+        self.group = group
         self._replies = Sender(instance)
         self._send_back_slots = asyncio.Semaphore(_MAX_SEND_BACKS)
         # The callbacks of the waiting calls of `pull`, and their addresses.
@@ -70,7 +70,7 @@ class QueueCalls(LeaderCalls):
     ) -> int | None:
         """Return the group's committed offset; else None, or see `QueryConsumerOffsetRequest`."""
         header = QueryConsumerOffsetRequest(
-            consumer_group=self._group,
+            consumer_group=self.group,
             topic=queue.topic,
             queue_id=queue.queue_id,
             # Otherwise brokers return 0 for a queue whose first message is recent.
@@ -129,7 +129,7 @@ class QueueCalls(LeaderCalls):
     async def reset(self, queue: MessageQueue, timestamp_ms: int, timeout_ms: int) -> None:
         """Move the group in all queues of the topic and broker; -1: to their ends."""
         header = InvokeResetOffsetRequest(
-            topic=queue.topic, group=self._group, timestamp=timestamp_ms, is_force=True
+            topic=queue.topic, group=self.group, timestamp=timestamp_ms, is_force=True
         )
         code = RequestCode.INVOKE_BROKER_TO_RESET_OFFSET
         await self.ask("reset offsets", queue, code, header, timeout_ms)
@@ -146,7 +146,7 @@ class QueueCalls(LeaderCalls):
         """Return the sender of a series of pulls; for the arguments see `Puller`."""
         return Puller(
             self._instance,
-            self._group,
+            self.group,
             queue,
             subscription,
             max_messages,
@@ -203,7 +203,7 @@ class QueueCalls(LeaderCalls):
 
     def _reply(self, message: MessageExt, body: bytes | str) -> Any:
         return self._instance.transport.run(
-            lambda: send_reply(self._replies, self._group, message, body, _REPLY_TIMEOUT_MS)
+            lambda: send_reply(self._replies, self.group, message, body, _REPLY_TIMEOUT_MS)
         )
 
     async def send_back(
@@ -228,7 +228,7 @@ class QueueCalls(LeaderCalls):
         """
         header = SendBackRequest(
             offset=message.physical_offset,
-            group=self._group,
+            group=self.group,
             delay_level=delay_level,
             origin_msg_id=message.msg_id,
             origin_topic=message.topic,
@@ -246,7 +246,7 @@ class QueueCalls(LeaderCalls):
 
     def _commit_header(self, queue: MessageQueue, offset: int) -> UpdateConsumerOffsetRequest:
         return UpdateConsumerOffsetRequest(
-            consumer_group=self._group,
+            consumer_group=self.group,
             topic=queue.topic,
             queue_id=queue.queue_id,
             commit_offset=offset,

@@ -10,7 +10,7 @@ class PullConsumer(BlockingClient[pull_consumer.PullConsumer]):
     """The blocking twin of `ledgermq.PullConsumer`, with the same arguments.
 
     Example:
-        with sync.PullConsumer("audit", "Orders", start="earliest") as consumer:
+        with sync.PullConsumer("audit", "Orders") as consumer:
             print(consumer.poll(max=32, timeout=1))
             consumer.commit()
     """

@@ -63,7 +63,9 @@ async def use(names: str, *, has_pops: bool) -> None:
 
 
 async def pop_after_another_has_closed(names: str, shop: Producer) -> None:
-    first, second = (SimpleConsumer("mail", "Orders", names, timeout=WAIT_S) for _ in range(2))
+    first, second = (
+        SimpleConsumer("mail", "Orders", names, start="latest", timeout=WAIT_S) for _ in range(2)
+    )
     async with second:
         async with first:
             receiving = asyncio.create_task(first.receive(timeout=WAIT_S, invisible=3600))

@@ -98,6 +98,7 @@ class _Writer:
                     f"g{number}",
                     sql=self._one_in(4),
                     timed=self._one_in(3),
+                    default=self._one_in(2),
                     strict=self._one_in(5),
                     via=pick("send", "admin"),
                     topics=topics,

@@ -82,6 +82,8 @@ class Member:
         else:
             is_timed = group.timed and group.start == "earliest" and not step.process
             options["start"] = datetime(2020, 1, 1, tzinfo=UTC) if is_timed else group.start
+            if group.default and options["start"] == "earliest":
+                del options["start"]
             if step.kind != "PullConsumer":
                 options["ordered"] = group.order != "none"
         if step.kind in WITH_HANDLER:

@@ -133,7 +133,11 @@ class Player:
     async def open(self, step: Step) -> None:
         """Create a consumer group as a setup script does."""
         self._starts(group := self._story.groups[step.name])
-        async with self._script(group, group.start):
+        is_default = group.default and group.start == "latest"
+        script = (
+            PullConsumer(**subscription(group)) if is_default else self._script(group, group.start)
+        )
+        async with script:
             await asyncio.sleep(SETTLE_S)
             self._model.progress[step.name].since_s.setdefault(group, time.monotonic())
 

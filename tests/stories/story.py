@@ -44,6 +44,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     sql: bool = False
     # Its Python members name their start by a time.
     timed: bool = False
+    # Its Python programs omit `start`. Members then get all messages, and `open` sets "latest".
+    default: bool = False
     # Its handlers do not fail, and it allows no retry.
     strict: bool = False
     order: str = "none"

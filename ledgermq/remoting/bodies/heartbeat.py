@@ -60,7 +60,8 @@ class ConsumerData(Body):
         lmq_has_polled: ledgermq; whether the program of a `PullConsumer` has called `poll`.
         lmq_has_sought: ledgermq; it has called `seek` for a queue since its last commit.
         lmq_never_popped: ledgermq; the program of a simple consumer has asked for no message yet.
-        lmq_or_first: ledgermq; instead of "latest", a topic's first group gets all its messages.
+        lmq_or_first: ledgermq; instead of "latest", a new group gets the messages on the disks.
+        lmq_undecided: ledgermq; a `PullConsumer` will send `lmq_or_first` if its program polls.
     """
 
     group_name: str = ""
@@ -74,6 +75,7 @@ class ConsumerData(Body):
     lmq_has_sought: bool | None = None
     lmq_never_popped: bool | None = None
     lmq_or_first: bool | None = None
+    lmq_undecided: bool | None = None
 
 
 class HeartbeatData(Body):

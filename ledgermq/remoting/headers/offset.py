@@ -8,7 +8,7 @@ class QueryConsumerOffsetRequest(Header):
 
     Attributes:
         or_latest: ledgermq; a group without an offset gets that of "latest".
-        or_first: ledgermq, with `or_latest`; the topic's first group gets the first offset.
+        or_first: ledgermq, with `or_latest`; a new group gets the first offset on the disks.
     """
 
     consumer_group: str

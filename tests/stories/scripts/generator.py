@@ -282,7 +282,8 @@ class _Writer:
         return found | (self._some(2, ordered=True) if may_order else {})
 
     def _member(self, group: str) -> dict[str, Any]:
-        start = {} if self._type == "LITE" else {"start": self._pick("earliest", self._place())}
+        is_default = self._type == "LITE" or self._one_in(3)
+        start = {} if is_default else {"start": self._pick("earliest", self._place())}
         return self.groups[group] | start | self._some(4, threads=True)
 
     def _draw_bad(self, group: str) -> list[int]:

@@ -48,7 +48,7 @@ async def test_the_text_of_a_subscription_is_sent_unchanged(full, tag):
 
 
 async def test_ignores_the_response_to_a_pull_from_before_a_seek(full):
-    async with PullConsumer("cg", "T", full.nameserver) as c:
+    async with PullConsumer("cg", "T", full.nameserver, start="latest") as c:
         assert not await c.poll(timeout=0)
         await until(lambda: pulls(full))
         await c.seek(*c.assigned(), 69)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ledgermq import PullConsumer
 from ledgermq.client.consumer.queue_calls import QueueCalls
 from ledgermq.client.consumer.start_offset import StartOffsets
 from ledgermq.client.result import MessageQueue
@@ -48,3 +49,22 @@ async def test_latest_includes_all_of_a_queue_created_later(calls, trio):
     await beginning.record_end_offsets([])
     trio.put("T", 0, b"new")
     assert await beginning.first_offset(Q, 1000) == 0
+
+
+async def test_without_a_start_javas_brokers_give_their_oldest_message_too(calls, trio):
+    for _ in range(5):
+        trio.put("T", 0, b"x")
+    trio.group.min_offsets["T", 0] = 2
+    beginning = StartOffsets(calls, None)
+    await beginning.record_end_offsets([Q])
+    assert await beginning.first_offset(Q, 1000) == 2
+
+
+@pytest.mark.parametrize(("polls", "offset"), [(False, 1), (True, 0)])
+async def test_only_an_unused_pull_consumer_sets_latest_there(calls, trio, polls, offset):
+    trio.put("T", 0, b"old")
+    async with PullConsumer("cg", "T", trio.nameserver) as consumer:
+        trio.put("T", 0, b"new")
+        if polls:
+            assert (await consumer.poll(timeout=10))[0].body == b"old"
+    assert await calls.committed(Q, 1000) == offset

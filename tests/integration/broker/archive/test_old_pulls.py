@@ -24,6 +24,7 @@ from ledgermq.remoting.request_tasks import MAX_RUNNING
 from tests.integration.broker.store_tools.test_import_store import java_store, quiet
 from tests.support import until
 from tests.support.archives import uploaded
+from tests.support.deploys import heartbeat
 from tests.support.requests import pull_request, send_request, topic_request
 
 from .old_messages import Archived, archived, numbers, queue_request
@@ -69,6 +70,27 @@ async def test_reads_from_offset_0_with_filters_and_by_position(tmp_path: Path) 
             fields = {"offset": str(before[7].physical_offset + shift)}
             viewed = await group.ask(app, request(Code.VIEW_MESSAGE_BY_ID, fields))
             assert (viewed.code, decode_records(viewed.body)) == (code, [before[7]][code:])
+
+
+async def test_a_group_without_a_start_gets_what_was_on_the_disks_when_it_began(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def start(name: str) -> int:
+        fields = {"consumerGroup": name, "topic": "T", "queueId": "0", "orFirst": "true"}
+        fields |= {"orLatest": "true", "setZeroIfNotFound": "false"}
+        return int(
+            (await group.ask(app, request(Code.QUERY_CONSUMER_OFFSET, fields))).ext["offset"]
+        )
+
+    async with archived(tmp_path) as group:
+        app = await group.leader()
+        for name in "first", "second":
+            await group.fill("T", 10)
+            await group.ask(app, heartbeat(group_name=name, lmq_or_first=True))
+            await group.archive()
+        assert [await start(name) for name in ("first", "second", "third")] == [0, 10, 20]
+    (warning,) = (text for text in caplog.messages if "skips the archived messages" in text)
+    assert "group second" in warning
 
 
 @thorough

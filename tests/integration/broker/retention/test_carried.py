@@ -87,6 +87,17 @@ async def test_a_first_worker_with_javas_default_start_gets_them(broker: Broker)
     assert numbers(await ask(broker, pop_request(initMode=1))) == [0, 1, 2]
 
 
+async def test_a_python_group_without_a_start_gets_them(broker: Broker) -> None:
+    await send(broker, range(3))
+    await remove_files(broker)
+    await send(broker, range(3, 5))
+    fields = {"orLatest": "true", "orFirst": "true", "setZeroIfNotFound": "false"}
+    for _ in "before its moment is stored", "afterwards":
+        assert (
+            await offset_of(broker, Code.QUERY_CONSUMER_OFFSET, consumerGroup="CG", **fields) == 0
+        )
+
+
 async def test_filters_select_among_carried_messages(broker: Broker) -> None:
     await send(broker, range(9))
     await remove_files(broker)

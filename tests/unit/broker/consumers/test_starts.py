@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from ledgermq.broker.consumers.starts import Accepts, Moment, start_of
-from ledgermq.broker.state.hidden_rows import OPENED_ID, SUBSCRIBED_ID
+from ledgermq.broker.state.hidden_rows import DISK_START_IDS, OPENED_ID, SUBSCRIBED_ID
 
 SUBSCRIBED, OPENED = {SUBSCRIBED_ID: 5}, {SUBSCRIBED_ID: 5, OPENED_ID: 1}
 ALL, NOTHING = Accepts(), Accepts(opened=False, young=False, subscribed=False)
@@ -22,8 +22,7 @@ ALL, NOTHING = Accepts(), Accepts(opened=False, young=False, subscribed=False)
         pytest.param("young trimmed", {}, ALL, None, id="a trimmed queue is not young"),
         pytest.param("young", SUBSCRIBED, Accepts(young=False), Moment(5), id="young is declined"),
         pytest.param("", SUBSCRIBED, Accepts(subscribed=False), None, id="subscribed is declined"),
-        pytest.param("trimmed", {}, Accepts(first=True), 7, id="the first group gets all"),
-        pytest.param("", SUBSCRIBED, Accepts(first=True), Moment(5), id="a moment precedes that"),
+        pytest.param("", SUBSCRIBED | {DISK_START_IDS[0]: 9}, ALL, 9, id="behind the archive"),
     ],
 )
 def test_start(facts, rows, accepts, expected):
