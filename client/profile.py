@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.base.config.paths import path_of
+from ledgermq.base.config.properties import decode
 from ledgermq.base.errors import CallerError, why_unreadable
 from ledgermq.base.flush import write_durably
 from ledgermq.base.net.tls import settings as tls_settings
@@ -25,9 +26,13 @@ NAME_SERVERS, ENDPOINTS = "namesrvAddr", "grpcEndpoints"
 ACCESS_KEY, SECRET_KEY = "accessKey", "secretKey"
 _OWN_KEYS: Final = (NAME_SERVERS, ENDPOINTS, ACCESS_KEY, SECRET_KEY)
 # A line as a TLS file has it.
-_WITH_EQUALS: Final = re.compile(rb"(?m)^[ \t]*([\w.]+)[ \t]*=[ \t]*(.*?)[ \t]*(?=\r?$)")
+_WITH_EQUALS: Final = re.compile(
+    r"""(?m)^[ \t]*([\w.]+)[ \t]*=[ \t]*(["']?)(.*?)\2[ \t]*(?=\r?$)"""
+)
 # YAML reads such a value without quotes, which properties do not know.
 _PLAIN: Final = re.compile(r"[\w/.]([\w/.;:@+ -]*[\w/.])?")
+# Java's YAML reads such a name as a number, a truth value or nothing.
+_NO_TEXT: Final = re.compile(r"(?i)[^a-z]|(y|n|yes|no|on|off|true|false|null)$")
 # What each open `ignored` block has removed from the environment.
 _removed: list[str] = []
 
@@ -68,6 +73,7 @@ class Profile:
             if _is_path(key):
                 text = os.path.relpath(Path(value).parent.resolve() / Path(value).name, folder)
             is_plain = _PLAIN.fullmatch(text) and ": " not in text
+            is_plain = is_plain and not (key in (ACCESS_KEY, SECRET_KEY) and _NO_TEXT.match(text))
             lines.append(f"{key}: {text if is_plain else json.dumps(text, ensure_ascii=False)}\n")
         write_durably(self.path, "".join(lines).encode(errors="surrogateescape"))
 
@@ -81,6 +87,10 @@ def _is_path(key: str) -> bool:
     return key.endswith("Path")
 
 
+def _yaml_line(line: re.Match[str]) -> str:
+    return "{}: '{}'".format(line[1], line[3].replace("'", "''"))
+
+
 def read_profile(path: Path) -> Profile:
     """Read a profile.
 
@@ -92,8 +102,8 @@ def read_profile(path: Path) -> Profile:
     except OSError as e:
         raise CallerError(f"{path}: cannot be read: {why_unreadable(e, 'Correct the path')}") from e
     path, values = path.absolute(), {}
-    as_yaml = _WITH_EQUALS.sub(lambda m: b"%s: '%s'" % (m[1], m[2].replace(b"'", b"''")), data)
-    for key, value in parse_yaml(as_yaml, str(path)).items():
+    as_yaml = _WITH_EQUALS.sub(_yaml_line, decode(data))
+    for key, value in parse_yaml(as_yaml.encode(errors="surrogateescape"), str(path)).items():
         if key not in _OWN_KEYS and (key not in tls_settings.KEYS or key == "tls.config.file"):
             raise CallerError(
                 f"{path}: {key} is no key of a profile. Use {', '.join(_OWN_KEYS)} and tls.*"

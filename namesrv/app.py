@@ -80,7 +80,7 @@ class NamesrvApp:
             # Java's clients stay with a name server for as long as its connection is open.
             closes_refused=True,
         )
-        self._metrics = MetricsServer(self._figures, files.certificates)
+        self._metrics = MetricsServer(self._figures, files.certificates, config.metrics_token)
         self._rules_timer: asyncio.TimerHandle | None = None
         self._scan: asyncio.TimerHandle | None = None
 

@@ -1,8 +1,12 @@
-"""With inner credentials, a name server takes registrations and changes only with a signature."""
+"""With inner credentials, a name server takes registrations and changes only with a signature.
 
+It lists its topics and shows its configuration only to users. Clients need only routes.
+"""
+
+import asyncio
 import logging
 from collections.abc import Awaitable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 from ledgermq.base.errors import PeerError
@@ -21,6 +25,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.relay_links import Dialler, LinkPool
 from ledgermq.remoting.shared_limits import SMALL_BYTES, SharedLimits
 
+from .confirmed_users import ConfirmedUsers
 from .state import NameServer
 
 log = logging.getLogger(__name__)
@@ -28,6 +33,25 @@ log = logging.getLogger(__name__)
 _LOG_AGAIN_MS: Final = 60_000
 # Each one has a connection to every broker.
 _MAX_QUESTIONS: Final = 16
+# For a turn and the answer. Java's tools wait for 3 s.
+_WAIT_S: Final = 2.5
+_TOPIC_LISTS: Final = (
+    RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER,
+    RequestCode.GET_TOPICS_BY_CLUSTER,
+    RequestCode.GET_UNIT_TOPIC_LIST,
+    RequestCode.GET_HAS_UNIT_SUB_TOPIC_LIST,
+    RequestCode.GET_HAS_UNIT_SUB_UNUNIT_TOPIC_LIST,
+)
+# The pairs of ORDER_TOPIC_CONFIG name topics too.
+_FOR_USERS: Final = (
+    *_TOPIC_LISTS,
+    RequestCode.GET_KVLIST_BY_NAMESPACE,
+    RequestCode.GET_NAMESRV_CONFIG,
+)
+_NO_USER: Final = (
+    "this name server shows its topics and its configuration only to users. Give this program the"
+    " keys of one"
+)
 _NOT_A_SERVER: Final = f"this name server serves only brokers that have its {INNER_KEY}"
 _NOT_SIGNED: Final = (
     "a change at this name server needs a signature. Give this program the keys of a Super user"
@@ -48,7 +72,8 @@ class SignedChanges:
         self._dialler = Dialler(
             client_tls(server.config.tls), SharedLimits.of(), needs_accounts=True
         )
-        self._questions = 0
+        self._users = ConfirmedUsers(self._dialler)
+        self._questions = asyncio.Semaphore(_MAX_QUESTIONS)
         self._once = LogOnce(log, _LOG_AGAIN_MS)
 
     def guarded(self, registry: ProcessorRegistry) -> ProcessorRegistry:
@@ -56,7 +81,8 @@ class SignedChanges:
         usual, guarded = dict(self._access.guarded(registry).items()), ProcessorRegistry()
         for code, handler in registry.items():
             is_read = permission_of(code).file_accounts is FileAccounts.ALL
-            other = usual[code] if is_read or self._access.enabled else self._confirmed(handler)
+            is_open = is_read and code not in _FOR_USERS
+            other = usual[code] if is_open or self._access.enabled else self._confirmed(handler)
             guarded.add(code, self._by_signer(handler, other))
         return guarded
 
@@ -75,29 +101,39 @@ class SignedChanges:
                     "request %d of %s refused: %s", code, host, problem, key=(host, code)
                 )
                 raise PeerError(ResponseCode.NO_PERMISSION, problem)
-            log.info("request %d of administrator %s at %s", code, command.ext[ACCESS_KEY], host)
+            if code not in _FOR_USERS:
+                name = command.ext[ACCESS_KEY]
+                log.info("request %d of administrator %s at %s", code, name, host)
             result = handler(connection, command)
             return await result if isinstance(result, Awaitable) else result
 
         return serve
 
-    async def _problem(self, host: str, change: RemotingCommand) -> str:
+    async def _problem(self, host: str, command: RemotingCommand) -> str:
         """Return why a request without the inner credentials is refused; "" if it is not."""
-        if not permission_of(change.code).is_audited:
+        is_read = command.code in _FOR_USERS
+        if not (is_read or permission_of(command.code).is_audited):
             return _NOT_A_SERVER
-        if ACCESS_KEY not in change.ext:
-            return _NOT_SIGNED
-        if self._questions >= _MAX_QUESTIONS or len(change.body) > SMALL_BYTES:
+        if ACCESS_KEY not in command.ext:
+            return _NO_USER if is_read else _NOT_SIGNED
+        brokers = self._brokers_for(command)
+        if command.code in _TOPIC_LISTS and not (brokers or self._server.table.topics()):
+            return ""  # no broker could confirm a user, and the list is empty
+        if len(command.body) > SMALL_BYTES:
             return _NOT_CONFIRMED
-        self._questions += 1
-        try:
-            with closing(LinkPool(self._dialler, host)) as links:
-                reply = await ask_brokers(links, change, self._brokers_for(change))
-        finally:
-            self._questions -= 1
-        if reply is None:
-            return _NOT_CONFIRMED
-        return (reply.remark or _NOT_CONFIRMED) if reply.code else ""
+        ask = self._users.rejection if is_read else self._rejection
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_WAIT_S), self._questions:
+                problem = await ask(host, command, brokers)
+                return _NOT_CONFIRMED if problem is None else problem
+        return _NOT_CONFIRMED
+
+    async def _rejection(
+        self, host: str, change: RemotingCommand, brokers: dict[str, str]
+    ) -> str | None:
+        with closing(LinkPool(self._dialler, host)) as links:
+            reply = await ask_brokers(links, change, brokers)
+        return None if reply is None else (reply.remark or _NOT_CONFIRMED) if reply.code else ""
 
     def _brokers_for(self, change: RemotingCommand) -> dict[str, str]:
         """Each cluster has its own users, so only its brokers decide about its topics."""

@@ -405,7 +405,7 @@ def _open_ports(config: BrokerConfig, place: Place) -> list[str]:
             f" let only the brokers named {config.broker_name} reach the port"
         )
     host = config.metrics_prom_exporter_host or config.host
-    if config.metrics_exporter_type == "PROM" and not is_loopback(host):
+    if config.metrics_exporter_type == "PROM" and not (config.metrics_token or is_loopback(host)):
         warnings.append(
             f"{where}: {open_to_all(config.metrics_prom_exporter_port)}, or set"
             " metricsPromExporterHost=127.0.0.1"

@@ -74,6 +74,12 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
         return self.acl_enable or self.authentication_enabled
 
     @property
+    @override
+    def has_open_metrics(self) -> bool:
+        is_served = self.metrics_exporter_type == "PROM" and not self.metrics_prom_exporter_host
+        return is_served and super().has_open_metrics
+
+    @property
     def access_field(self) -> str:
         """The field that messages about access control point to."""
         has_users = self.authentication_enabled or self.authorization_enabled
@@ -142,7 +148,7 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
     def store_host(self) -> StoreHost:
         """`address` as records hold it; a host name is resolved at the first use."""
         find = (lambda: own_address(self.far_hosts)) if self.follows_address else None
-        return StoreHost(self.broker_ip1, self.listen_port, find)
+        return StoreHost(self.broker_ip1, self.listen_port, find, self.far_hosts)
 
     @property
     def dledger_dir(self) -> Path:

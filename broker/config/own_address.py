@@ -15,11 +15,13 @@ def own_address(hosts: Iterable[str] = ()) -> str:
 
     Without a network: 127.0.0.1.
     """
-    for host in (*hosts, *_ELSEWHERE):
-        address = _source_address(host)
-        if address and not is_loopback(address):
-            return address
-    return "127.0.0.1"
+    return source_address((*hosts, *_ELSEWHERE)) or "127.0.0.1"
+
+
+def source_address(hosts: Iterable[str]) -> str | None:
+    """Return the address from which this machine reaches the first host beyond its loopback."""
+    found = (_source_address(host) for host in hosts)
+    return next((address for address in found if address and not is_loopback(address)), None)
 
 
 def seen_from_here(announced: str, host: str) -> str:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
 
@@ -13,7 +13,7 @@ from ledgermq.base.tasks import wait_up_to
 from ledgermq.base.threads import start_thread
 from ledgermq.remoting.message.ids import pack_host
 
-from .own_address import has_ip
+from .own_address import has_ip, source_address
 
 log = logging.getLogger(__name__)
 
@@ -29,13 +29,20 @@ class StoreHost:
         is_name: the host is a name, whose address may change.
     """
 
-    def __init__(self, host: str, port: int, find: Callable[[], str] | None = None) -> None:
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        find: Callable[[], str] | None = None,
+        far_hosts: Sequence[str] = (),
+    ) -> None:
         """Resolve a host name; records hold the loopback address until that succeeds.
 
         Args:
             host: the IP or name.
             port: for clients.
             find: returns the IP that this machine has, if `host` is not configured.
+            far_hosts: the hosts that this broker talks to.
         """
         self.host, self._port = host, port
         self._find = find
@@ -50,6 +57,11 @@ class StoreHost:
             except OSError as e:
                 log.warning("the address of %s (brokerIP1) is not known yet: %s", host, e)
             else:
+                # Debian maps a machine's own name to 127.0.1.1, which the others cannot reach.
+                is_local = not is_loopback(host) and all(is_loopback(str(i[4][0])) for i in found)
+                if is_local and (outside := source_address(far_hosts)):
+                    self.packed, self.is_name = pack_host(join_address(outside, port)), False
+                    return
                 # As in Java, IPv4 first.
                 self._family = min(info[0] for info in found)
                 self._take(found)

@@ -36,6 +36,7 @@ from ledgermq.dledger.store.snapshots import SnapshotStore
 from .completeness import Committed, refuse_early_removal, refuse_if_behind
 from .restored_members import last_voters, require_recent_backup
 
+UNFINISHED: Final = ".unfinished"
 _PART_BYTES: Final = 4 << 20
 _ZEROS: Final = bytes(_PART_BYTES)
 _DISK: Final = OsDisk()
@@ -76,7 +77,7 @@ def back_up(
             refuse_early_removal(others)
 
     check_mark()
-    part = backup.with_name(f"{backup.name}.unfinished")
+    part = backup.with_name(f"{backup.name}{UNFINISHED}")
     shutil.rmtree(part, ignore_errors=True)
     try:
         with translated_errors(part, "write"):

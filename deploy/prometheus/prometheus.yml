@@ -1,5 +1,5 @@
-# Scrapes the cluster that `ledgermq start` runs on this machine. For the three machines of
-# docs/deploy.md, replace the targets with those at the end of this file.
+# Scrapes the cluster that `ledgermq start` runs on this machine. `ledgermq init` writes the job for its
+# cluster. For docs/reference/deploy-by-hand.md, use the targets at the end of this file.
 global:
   scrape_interval: 15s
 

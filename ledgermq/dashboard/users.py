@@ -78,6 +78,11 @@ class Users:
 
 
 def _hash(password: str, salt: str) -> str:
-    return hashlib.scrypt(
-        password.encode(), salt=salt.encode(), n=_COST, r=_BLOCK, p=_PARALLEL
-    ).hex()
+    secret = password.encode()
+    try:
+        return hashlib.scrypt(secret, salt=salt.encode(), n=_COST, r=_BLOCK, p=_PARALLEL).hex()
+    except ValueError as e:
+        raise CallerError(
+            f"OpenSSL refuses scrypt, as in FIPS mode ({e}), so the dashboard can have no users."
+            " Open it on its own machine, or through an ssh tunnel"
+        ) from e

@@ -1,18 +1,25 @@
-"""A bundle: a tar file with the files of one machine's /etc/ledgermq."""
+"""A bundle: a tar file with the files of one machine's /etc/ledgermq.
+
+Its server.pem is empty if the machine is to keep its certificate.
+"""
 
 import io
+import json
 import ssl
 import tarfile
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from ledgermq.base.config.properties import decode, parse_all
 from ledgermq.base.errors import why_unreadable
-from ledgermq.base.net.addresses import is_ip, split_address
+from ledgermq.base.net.addresses import is_ip, split_address, without_brackets
+from ledgermq.base.net.tls.certificates import certificates_in
 from ledgermq.tooling.errors import BadInputError, CommandError
 
 from .confs import ADDRESS_COMMAND, BROKER_CONF, CA_FILE, NAMESRV_CONF, PROXY_CONF, SERVER_FILE
@@ -20,6 +27,10 @@ from .confs import ADDRESS_COMMAND, BROKER_CONF, CA_FILE, NAMESRV_CONF, PROXY_CO
 CONFS: Final = (NAMESRV_CONF, BROKER_CONF, PROXY_CONF)
 _FILES: Final = (CA_FILE, SERVER_FILE, *CONFS)
 _MAX_BYTES: Final = 1 << 20
+_MAX_MEMBERS: Final = 1000
+
+# The contents of files, by their names.
+Files = Mapping[str, bytes]
 
 
 def pack(files: Mapping[str, bytes]) -> bytes:
@@ -57,6 +68,27 @@ class BrokerConf:
         return {node: place[0] for node, _, rest in peers if (place := split_address(rest))}
 
     @property
+    def certified_hosts(self) -> list[str]:
+        """The hosts at which routes let clients dial this broker."""
+        group_host, _ = split_address(self.values.get("groupAddress", "")) or ("", 0)
+        return [without_brackets(h) for h in (self.values.get("brokerIP1"), group_host) if h]
+
+    @property
+    def inner_password(self) -> str:
+        """The secret of the servers' own requests; "" for none."""
+        return self._field("innerClientAuthenticationCredentials", "secretKey")
+
+    @property
+    def operator_password(self) -> str:
+        """The first password of the initial user; "" for none."""
+        return self._field("initAuthenticationUser", "password")
+
+    def _field(self, key: str, name: str) -> str:
+        with suppress(LookupError, TypeError, ValueError):
+            return str(json.loads(self.values[key])[name])
+        return ""
+
+    @property
     def floating_ip(self) -> str:
         """The address that the broker moves; "" for none."""
         command, _, address = self.values.get("groupAddressCommand", "").rpartition(" ")
@@ -79,9 +111,10 @@ def unpack(path: Path) -> dict[str, bytes]:
         raise BadInputError(f"Cannot read {path}: {why_unreadable(e, 'Correct the path')}") from e
     try:
         with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
-            files = {name: _member(archive, name) for name in _FILES}
+            members = list(islice(archive, _MAX_MEMBERS))  # a negative size leads in a circle
+            files = {name: _member(archive, members, name) for name in _FILES}
         _check(files)
-    except (tarfile.TarError, ValueError) as e:
+    except (tarfile.TarError, ValueError, OverflowError, RecursionError) as e:
         problem = e if isinstance(e, ValueError) else "it is no complete tar file"
         raise BadInputError(
             f"{path} is not a bundle: {problem}. Copy a file such as n0.bundle from the folder of"
@@ -95,9 +128,9 @@ def unpack(path: Path) -> dict[str, bytes]:
     return files
 
 
-def _member(archive: tarfile.TarFile, name: str) -> bytes:
-    member = next((each for each in archive if each.name.removeprefix("./") == name), None)
-    is_plain = member and member.isfile() and member.size <= _MAX_BYTES
+def _member(archive: tarfile.TarFile, members: Sequence[tarfile.TarInfo], name: str) -> bytes:
+    member = next((each for each in members if each.name.removeprefix("./") == name), None)
+    is_plain = member and member.isfile() and 0 <= member.size <= _MAX_BYTES
     if not (member and is_plain and (file := archive.extractfile(member))):
         raise ValueError(f"it has no file {name}")
     return file.read()
@@ -108,12 +141,22 @@ def _check(files: Mapping[str, bytes]) -> None:
     broker = BrokerConf(values_in(files[BROKER_CONF]))
     if broker.node not in broker.hosts:
         raise ValueError(f"its {BROKER_CONF} has no dLegerSelfId that is among its dLegerPeers")
-    with tempfile.NamedTemporaryFile() as pair:
-        pair.write(files[SERVER_FILE])
-        pair.flush()
-        try:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            context.load_cert_chain(pair.name, password="")
-            context.load_verify_locations(cadata=files[CA_FILE].decode("ascii"))
-        except (ssl.SSLError, ValueError) as e:
-            raise ValueError(f"its {SERVER_FILE} or {CA_FILE} is damaged") from e
+    try:
+        authorities = b"".join(certificates_in(files[CA_FILE]))
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=authorities)
+        if files[SERVER_FILE]:
+            with server_context(files[SERVER_FILE]):
+                pass
+    except (ssl.SSLError, ValueError) as e:
+        raise ValueError(f"its {SERVER_FILE} or {CA_FILE} is damaged") from e
+
+
+@contextmanager
+def server_context(pair: bytes) -> Iterator[tuple[ssl.SSLContext, Path]]:
+    """Yield a context with a certificate and its key, and a temporary file that has them."""
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(pair)
+        file.flush()
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(file.name, password="")
+        yield context, Path(file.name)

@@ -19,14 +19,17 @@ _SERVER_DAYS, _CA_DAYS = 800, 7300
 # A machine's clock may be behind.
 _EARLIER = timedelta(days=1)
 
+_PEM = serialization.Encoding.PEM
 _Key = ec.EllipticCurvePrivateKey
 
 
 class Authority:
-    """A CA with its key."""
+    """A CA with its key, and the CAs of a lost folder, whose certificates stay trusted."""
 
-    def __init__(self, key: _Key, certificate: x509.Certificate) -> None:
-        self._key, self._certificate = key, certificate
+    def __init__(
+        self, key: _Key, certificate: x509.Certificate, *predecessors: x509.Certificate
+    ) -> None:
+        self._key, self._certificate, self._predecessors = key, certificate, predecessors
 
     @classmethod
     def create(cls) -> Self:
@@ -46,20 +49,35 @@ class Authority:
             key = serialization.load_pem_private_key(pem, None)
         except (TypeError, UnsupportedAlgorithm) as e:
             raise ValueError(str(e)) from e
-        certificate = x509.load_pem_x509_certificate(pem)
+        certificate, *others = x509.load_pem_x509_certificates(pem)
         if not isinstance(key, _Key) or key.public_key() != certificate.public_key():
             raise ValueError("the key is not that of the certificate")
-        return cls(key, certificate)
+        return cls(key, certificate, *others)
+
+    def after(self, pem: bytes) -> Self:
+        """Return this CA as the successor of others."""
+        return type(self)(self._key, self._certificate, *x509.load_pem_x509_certificates(pem))
+
+    @staticmethod
+    def hosts_in(pem: bytes) -> list[str]:
+        """Return the hosts that a server's certificate names."""
+        extensions = x509.load_pem_x509_certificate(pem).extensions if pem else ()
+        lists = (e.value for e in extensions if isinstance(e.value, x509.SubjectAlternativeName))
+        return [str(name.value) for names in lists for name in names]
 
     @property
     def public_pem(self) -> bytes:
-        """The certificate, which clients and servers trust."""
-        return self._certificate.public_bytes(serialization.Encoding.PEM)
+        """The certificates that clients and servers trust."""
+        return self._certificate.public_bytes(_PEM) + self._predecessors_pem
+
+    @property
+    def _predecessors_pem(self) -> bytes:
+        return b"".join(certificate.public_bytes(_PEM) for certificate in self._predecessors)
 
     @property
     def private_pem(self) -> bytes:
-        """The certificate and the key."""
-        return _pem(self._certificate, self._key)
+        """The certificates and the key."""
+        return _pem(self._certificate, self._key) + self._predecessors_pem
 
     @property
     def certificates_end(self) -> datetime:
@@ -112,8 +130,7 @@ def _builder(
 
 
 def _pem(certificate: x509.Certificate, key: _Key) -> bytes:
-    pem = serialization.Encoding.PEM
     private = key.private_bytes(
-        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    return certificate.public_bytes(pem) + private
+    return certificate.public_bytes(_PEM) + private

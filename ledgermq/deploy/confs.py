@@ -1,8 +1,10 @@
-"""The configuration files of one machine. No I/O."""
+"""The configuration files of the machines, and of Prometheus. No I/O."""
 
 import json
 from pathlib import Path
 from typing import Final
+
+from ledgermq.base.net.addresses import join_address
 
 from .plan import CLUSTER, GROUP, Machine, Plan
 
@@ -15,6 +17,10 @@ CA_FILE: Final = "ca.pem"
 SERVER_FILE: Final = "server.pem"
 NAMESRV_CONF, BROKER_CONF, PROXY_CONF = "namesrv.conf", "broker.conf", "proxy.conf"
 OPERATOR: Final = "operator"
+PROFILE_FILE: Final = f"{OPERATOR}.profile"
+SCRAPE_FILE: Final = "prometheus.yml"
+METRICS_KEY: Final = "metricsToken"
+_METRICS_PORTS: Final = {BROKER_CONF: 5557, NAMESRV_CONF: 5558, PROXY_CONF: 5559}
 ADDRESS_COMMAND: Final = f"{INSTALL}/bin/mqaddress ip"
 
 
@@ -30,7 +36,9 @@ def confs(plan: Plan, machine: Machine) -> dict[str, str]:
         f"tls.server.keyPath={ETC / SERVER_FILE}",
         f"tls.server.trustCertPath={ETC / CA_FILE}",
         "tls.client.checkHostname=true",
+        *([f"{METRICS_KEY}={plan.metrics_token}"] if plan.metrics_token else []),
     ]
+    ports = {name: f"metricsPromExporterPort={port}" for name, port in _METRICS_PORTS.items()}
     users = ["authenticationEnabled=true", "authorizationEnabled=true"]
     name_servers = f"namesrvAddr={plan.name_servers}"
     peers = [each.peer for each in plan.machines] + [machine.replaces] * bool(machine.replaces)
@@ -51,18 +59,33 @@ def confs(plan: Plan, machine: Machine) -> dict[str, str]:
             else []
         ),
         "metricsExporterType=PROM",
-        "metricsPromExporterPort=5557",
+        ports[BROKER_CONF],
         *users,
         f"initAuthenticationUser={_json(username=OPERATOR, password=plan.operator_password)}",
     ]
     files = {
-        NAMESRV_CONF: ["metricsPromExporterPort=5558"],
+        NAMESRV_CONF: [ports[NAMESRV_CONF]],
         BROKER_CONF: broker,
         PROXY_CONF: [
-            name_servers, f"rocketMQClusterName={CLUSTER}", "metricsPromExporterPort=5559", *users,
+            name_servers, f"rocketMQClusterName={CLUSTER}", ports[PROXY_CONF], *users,
         ],
     }  # fmt: skip
     return {name: "".join(f"{x}\n" for x in (*lines, *secured)) for name, lines in files.items()}
+
+
+def scrape_configuration(plan: Plan) -> str:
+    """Return Prometheus's job, with the name that its alerts and Grafana's dashboard expect."""
+    ports = _METRICS_PORTS.values()
+    lines = [
+        "# `ledgermq init` writes this file again. Name it in Prometheus's scrape_config_files.",
+        "scrape_configs:",
+        "  - job_name: ledgermq",
+        *([f"    authorization: {{credentials: {plan.metrics_token}}}"] * bool(plan.metrics_token)),
+        "    static_configs:",
+        "      - targets:",
+        *(f'          - "{join_address(m.host, port)}"' for m in plan.machines for port in ports),
+    ]
+    return "".join(f"{line}\n" for line in lines)
 
 
 def _json(**fields: str) -> str:

@@ -1,7 +1,6 @@
 """The command `ledgermq init`."""
 
-import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -18,19 +17,26 @@ from ledgermq.tooling.command_line import program
 from ledgermq.tooling.errors import BadInputError, CommandError
 from ledgermq.tooling.processes import interrupts_held
 
-from .bundle import pack
-from .confs import CA_FILE, ETC, INSTALL, OPERATOR, PROXY_CONF, SERVER_FILE, confs
-from .plan import CLUSTER, GROUP, Machine, Plan, checked_host, checked_hosts
-from .service import UNITS
+from .bundle import BrokerConf, pack, unpack, values_in
+from .confs import (
+    BROKER_CONF,
+    CA_FILE,
+    OPERATOR,
+    PROFILE_FILE,
+    SCRAPE_FILE,
+    SERVER_FILE,
+    confs,
+    scrape_configuration,
+)
+from .plan import VERSION, Machine, Plan, checked_host, checked_hosts
+from .recovery import recovered
+from .steps import next_steps
 
 if TYPE_CHECKING:
     from .certificates import Authority
 
 _PLAN_FILE: Final = "cluster.json"
 _CA_KEY_FILE: Final = "ca.key"
-_PROFILE_FILE: Final = f"{OPERATOR}.profile"
-_VERSION: Final = 1
-_JOIN: Final = f"sudo {INSTALL}/bin/ledgermq join"
 
 
 @click.command()
@@ -53,6 +59,19 @@ _JOIN: Final = f"sudo {INSTALL}/bin/ledgermq join"
     "--allow-plain/--tls-only", "allows_plain", default=None,
     help="Also serve clients without TLS, such as Go's classic one. They still need a user.",
 )  # fmt: skip
+@click.option(
+    "--close-metrics", is_flag=True,
+    help="Give the metrics a token, which a folder of 0.9.0 lacks.",
+)  # fmt: skip
+@click.option(
+    "--recover", "source", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path),
+    help="Write a lost folder again, from a bundle or a tar file of a machine's /etc/ledgermq. It"
+    " gets a new CA, and the machines keep their certificates.",
+)  # fmt: skip
+@click.option(
+    "--new-certificates", is_flag=True,
+    help="After --recover, when all clients have the new CA: let it sign the certificates.",
+)  # fmt: skip
 def init(
     *,
     folder: Path,
@@ -61,6 +80,9 @@ def init(
     floating_ip: str | None,
     balancer: str | None,
     allows_plain: bool | None,
+    close_metrics: bool,
+    source: Path | None,
+    new_certificates: bool,
 ) -> None:
     """Write a secured cluster for three or five machines: a CA, a profile, and their bundles.
 
@@ -70,20 +92,34 @@ def init(
     options. If one HOST differs, it also writes the bundle of that replacement.
     """
     before = _stored_plan(folder)
-    plan = _with_options(_planned(folder, before, hosts), name, floating_ip, balancer, allows_plain)
+    authority = _authority(folder, is_new=before is None)
+    if source and before:
+        raise BadInputError(f"{folder} has a cluster. Choose a new folder for --recover.")
+    if source:
+        files = unpack(source)
+        certified = authority.hosts_in(files[SERVER_FILE])
+        plan = recovered(BrokerConf(values_in(files[BROKER_CONF])), hosts, certified)
+        authority = authority.after(files[CA_FILE])
+    else:
+        plan = _planned(folder, before, hosts)
+    plan = _with_options(plan, name, floating_ip, balancer, allows_plain)
+    if close_metrics or not (before or source):
+        plan = replace(plan, metrics_token=plan.metrics_token or profile.new_password())
+    if new_certificates:
+        plan = replace(plan, keeps_certificates=False)
     try:
-        authority = _authority(folder, is_new=before is None)
         with interrupts_held():
             profiles = _write(folder, plan, before, authority)
     except OSError as e:
         raise CommandError(
             f"Cannot write in {folder}: {e.strerror}. Correct that, and repeat this command."
         ) from e
+    end = f" The certificates are valid until {authority.certificates_end:%Y-%m-%d}."
     click.echo(
-        f"Wrote {folder}. The certificates are valid until {authority.certificates_end:%Y-%m-%d}."
-        " Keep this folder private, and back it up: it has the CA's key and the passwords."
+        f"Wrote {folder}.{'' if plan.keeps_certificates else end} Keep this folder private, and"
+        " back it up: it has the CA's key and the passwords."
     )
-    click.echo("\n".join(_next_steps(folder, plan, before, profiles)))
+    click.echo("\n".join(next_steps(folder, plan, before, profiles)))
 
 
 def _stored_plan(folder: Path) -> Plan | None:
@@ -100,7 +136,7 @@ def _stored_plan(folder: Path) -> Plan | None:
         raise CommandError(f"Cannot read {path}: {e.strerror}.") from e
     except msgspec.DecodeError as e:
         raise CommandError(f"{path} is damaged: {e}. Restore it from your backup.") from e
-    if plan.version != _VERSION:
+    if plan.version != VERSION:
         raise CommandError(f"A newer ledgermq has written {path}. Use that version.")
     return plan
 
@@ -114,7 +150,7 @@ def _planned(folder: Path, before: Plan | None, hosts: Sequence[str]) -> Plan:
             f" {program('ledgermq')} init prod 192.168.0.11 192.168.0.12 192.168.0.13"
         )
     machines = tuple(Machine(f"n{n}", host) for n, host in enumerate(checked_hosts(hosts)))
-    return Plan(_VERSION, machines, profile.new_password(), profile.new_password())
+    return Plan(VERSION, machines, profile.new_password(), profile.new_password())
 
 
 def _with_options(
@@ -161,8 +197,8 @@ def _authority(folder: Path, *, is_new: bool) -> "Authority":
     except (OSError, ValueError) as e:
         problem = e.strerror if isinstance(e, OSError) else "it is damaged"
         raise CommandError(
-            f"Cannot read the CA's key {path}: {problem}. Restore it from your backup; the cluster"
-            " trusts no other CA."
+            f"Cannot read the CA's key {path}: {problem}. Restore it from your backup, or write a"
+            " new folder with --recover."
         ) from e
 
 
@@ -175,11 +211,12 @@ def _write(folder: Path, plan: Plan, before: Plan | None, authority: "Authority"
     folder.chmod(0o700)
     try:
         _write_bundles(folder, plan, authority)
+        write_durably(folder / SCRAPE_FILE, scrape_configuration(plan).encode())
         profiles = _write_profiles(folder, plan, before)
         write_durably(folder / _PLAN_FILE, msgspec.json.format(msgspec.json.encode(plan)) + b"\n")
     except OSError:
         if before is None:
-            for name in (_CA_KEY_FILE, CA_FILE, _PROFILE_FILE, _PLAN_FILE):
+            for name in (_CA_KEY_FILE, CA_FILE, SCRAPE_FILE, PROFILE_FILE, _PLAN_FILE):
                 (folder / name).unlink(missing_ok=True)
             _remove_bundles(folder, plan.machines)
         raise
@@ -195,17 +232,15 @@ def _write_bundles(folder: Path, plan: Plan, authority: "Authority") -> None:
     for machine in plan.machines:
         files = {name: text.encode() for name, text in confs(plan, machine).items()}
         files[CA_FILE] = authority.public_pem
-        files[SERVER_FILE] = authority.issue(machine.node, plan.certified_hosts(machine))
-        write_durably(_bundle(folder, machine), pack(files))
+        is_kept = plan.keeps_certificates and not machine.replaces
+        hosts = plan.certified_hosts(machine)
+        files[SERVER_FILE] = b"" if is_kept else authority.issue(machine.node, hosts)
+        write_durably(folder / machine.bundle, pack(files))
 
 
 def _remove_bundles(folder: Path, machines: Sequence[Machine]) -> None:
     for machine in machines:
-        _bundle(folder, machine).unlink(missing_ok=True)
-
-
-def _bundle(folder: Path, machine: Machine) -> Path:
-    return folder / f"{machine.node}.bundle"
+        (folder / machine.bundle).unlink(missing_ok=True)
 
 
 def _write_profiles(folder: Path, plan: Plan, before: Plan | None) -> list[str]:
@@ -221,7 +256,7 @@ def _write_profiles(folder: Path, plan: Plan, before: Plan | None) -> list[str]:
             if is_own and (values != found.values or has_moved):
                 profile.Profile(found.path, values).write()
                 changed.append(path.name)
-    if not (path := folder.absolute() / _PROFILE_FILE).exists():
+    if not (path := folder.absolute() / PROFILE_FILE).exists():
         own = {
             profile.ACCESS_KEY: OPERATOR,
             profile.SECRET_KEY: plan.operator_password,
@@ -231,65 +266,3 @@ def _write_profiles(folder: Path, plan: Plan, before: Plan | None) -> list[str]:
         }
         profile.Profile(path, addresses | own).write()
     return changed
-
-
-# --- the next steps -------------------------------------------------------------------------------
-
-
-def _next_steps(
-    folder: Path, plan: Plan, before: Plan | None, profiles: Sequence[str]
-) -> Iterator[str]:
-    use_profile = (
-        f"  export {profile.PROFILE_VARIABLE}={_quoted(folder.absolute() / _PROFILE_FILE)}"
-    )
-    new = plan.machines[-1]
-    if before is None:
-        yield "\n1. Install ledgermq on each machine, copy its bundle there, and join:"
-        yield from _joins(folder, plan.machines)
-        yield "2. Then test a failover, and create a user for each program:"
-        yield use_profile
-        yield f"  {program('ledgermq')} drill"
-        yield f"  {program('mqadmin')} createProfile -u shop -t Orders -g stock"
-        return
-    if new not in before.machines:
-        yield from _replacement(folder, plan, plan.former[-1], use_profile)
-    else:
-        yield "\nTo renew the certificates, copy each bundle and join again. No server restarts:"
-        yield from _joins(folder, plan.machines)
-    if profiles:
-        yield f"These profiles have the new addresses; copy them again: {', '.join(profiles)}."
-    if (plan.group_address, plan.allows_plain) != (before.group_address, before.allows_plain):
-        yield (
-            "A machine that has joined keeps its configuration. For the new options, `join` names"
-            " the keys that you must change there."
-        )
-
-
-def _replacement(folder: Path, plan: Plan, old: Machine, use_profile: str) -> Iterator[str]:
-    new, mqadmin, servers = plan.machines[-1], program("mqadmin"), _quoted(plan.name_servers)
-    yield f"\n{new.host} replaces {old.host}. The new namesrvAddr is {plan.name_servers}"
-    yield "1. Install ledgermq on the new machine, copy its bundle there, and join:"
-    yield from _joins(folder, [new])
-    yield "2. Replace the member, and give the brokers the new name server:"
-    yield use_profile
-    yield f"  {mqadmin} replacePeer -b {GROUP} -i {old.node} -p {_quoted(new.peer)}"
-    yield f"  {mqadmin} updateBrokerConfig -c {CLUSTER} -a true -k namesrvAddr -v {servers}"
-    yield f"3. On {old.host}, if it still runs:"
-    yield f"  sudo systemctl disable --now {' '.join(UNITS.values())}"
-    yield f"4. On {' and '.join(each.host for each in plan.machines[:-1])}, one after the other:"
-    edit = _quoted(f"s/^namesrvAddr=.*/namesrvAddr={plan.name_servers}/")
-    yield f"  sudo sed -i {edit} {ETC / PROXY_CONF}"
-    yield f"  sudo systemctl restart {UNITS[PROXY_CONF]}"
-    yield f"  sudo sh -c 'until {INSTALL}/bin/ledgermq ready; do sleep 1; done'"
-    yield "5. Give your programs the new addresses at their next restart."
-
-
-def _joins(folder: Path, machines: Sequence[Machine]) -> Iterator[str]:
-    for machine in machines:
-        bundle, host = _bundle(folder, machine), machine.host
-        target = _quoted(f"[{host}]:") if ":" in host else f"{host}:"
-        yield f"  scp {_quoted(bundle)} {target} && ssh -t {host} {_JOIN} {bundle.name}"
-
-
-def _quoted(word: str | Path) -> str:
-    return shlex.quote(str(word))

@@ -3,28 +3,33 @@
 import os
 import pwd
 import shlex
+import stat
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 import click
 
+from ledgermq.base.config.properties import decode
 from ledgermq.base.flush import write_durably
-from ledgermq.base.net.listening import port_trouble
+from ledgermq.compiled import HOW_TO_COMPILE, IS_COMPILED
 from ledgermq.process.printable import printable
 from ledgermq.tooling import processes, ready
-from ledgermq.tooling.errors import BadInputError, CommandError
+from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.waiting import wait_for
 
-from . import service
-from .bundle import CONFS, BrokerConf, unpack, values_in
-from .confs import BROKER_CONF, CA_FILE, ETC, INSTALL, SERVER_FILE, STATE
+from . import fit, service
+from .bundle import CONFS, BrokerConf, Files, unpack, values_in
+from .confs import BROKER_CONF, CA_FILE, ETC, INSTALL, METRICS_KEY, SERVER_FILE, STATE
 from .service import UNITS, USER
 
 # The time for the servers to respond, and then for the members to find each other.
 _START_S, _MEETING_S, _POLL_S = 60.0, 6.0, 0.3
 _LOG_LINES: Final = 12
+# The prefix of the copies that the servers check. They lie beside the files, for relative paths.
+_TRIAL: Final = ".trial-"
 
 
 @click.command()
@@ -32,7 +37,8 @@ _LOG_LINES: Final = 12
 def join(bundle: Path) -> None:
     """Install a bundle of `ledgermq init` on this machine, and start its servers; needs root.
 
-    It can be repeated: it replaces the certificate, but never a store or existing configuration.
+    It checks all files before it writes one. It can be repeated: it replaces the certificate, but
+    never a store or an existing setting.
     Without systemd, it prints the commands that start the servers.
     """
     files = unpack(bundle)
@@ -41,64 +47,43 @@ def join(bundle: Path) -> None:
         raise CommandError("join creates a user and services, so it needs root. Run it with sudo.")
     installation = service.own_installation()
     try:
-        _check_machine(bundle, broker)
-        _check_existing(bundle, files, broker)
+        names = (CA_FILE, SERVER_FILE, *CONFS)
+        present = {name: (ETC / name).read_bytes() for name in names if (ETC / name).exists()}
+        fit.check_machine(bundle, broker)
+        fit.check_cluster(bundle, files, present)
+        changes = fit.new_certificates(bundle, files, present) | _new_confs(files, present)
         user = service.service_user()
-        _install(files, user, installation)
-        broker = BrokerConf(values_in((ETC / BROKER_CONF).read_bytes()))
-        _check_as(user)
+        _make_folders(user, installation)
+        _check_as(user, present, changes)
+        _install(files, present, changes, user)
+        broker = BrokerConf(values_in((present | changes)[BROKER_CONF]))
+        if not IS_COMPILED:
+            click.echo(f"warning: this installation has no C extensions. {HOW_TO_COMPILE}.")
         if not service.has_systemd():
             _print_commands(broker)
             return
         _install_units(broker)
     except OSError as e:
         raise CommandError(
-            f"Cannot install {e.filename or bundle}: {e.strerror}. Correct that, and join again."
+            f"Cannot install {str(e.filename or bundle).replace(_TRIAL, '')}: {e.strerror}. Correct"
+            " that, and join again."
         ) from e
     _start()
     _tell_state(broker)
     click.echo(f"{bundle} has passwords and a key, and is no longer needed here. Remove it.")
 
 
-def _check_machine(bundle: Path, broker: BrokerConf) -> None:
-    """Refuse another member's bundle. Behind NAT, no address of a bundle is the machine's own."""
-    own = [node for node, host in broker.hosts.items() if not port_trouble(host, 0)]
-    if own and broker.node not in own:
-        raise BadInputError(
-            printable(
-                f"{bundle} is for {broker.hosts[broker.node]}, and this machine is"
-                f" {broker.hosts[own[0]]}. Use {own[0]}.bundle here."
-            )
-        )
+def _new_confs(files: Files, present: Files) -> dict[str, bytes]:
+    """Return the missing files, and those that get the metrics' token."""
+    found = {name: files[name] for name in CONFS if name not in present}
+    for name in CONFS:
+        token = values_in(files[name]).get(METRICS_KEY)
+        if token and name in present and METRICS_KEY not in values_in(present[name]):
+            found[name] = f"{decode(present[name]).rstrip()}\n{METRICS_KEY}={token}\n".encode()
+    return found
 
 
-def _check_existing(bundle: Path, files: Mapping[str, bytes], broker: BrokerConf) -> None:
-    """Refuse a bundle whose certificate would not suit the configuration that stays."""
-    if not (existing := [name for name in CONFS if (ETC / name).exists()]):
-        return
-    if not _has_ca(files):
-        owner = "a cluster with another CA, or with none"
-    elif BROKER_CONF in existing and (
-        (node := BrokerConf(values_in((ETC / BROKER_CONF).read_bytes())).node) != broker.node
-    ):
-        owner = f"the node {node}, not of {broker.node}"
-    else:
-        return
-    raise CommandError(
-        printable(
-            f"{ETC} has the files of {owner}, so nothing of {bundle} was installed. If this machine"
-            f" is to start again, stop its services, and move {ETC} and {STATE} away."
-        )
-    )
-
-
-def _has_ca(files: Mapping[str, bytes]) -> bool:
-    """Whether the servers trust the bundle's CA; the file may have further ones."""
-    path = ETC / CA_FILE
-    return path.exists() and files[CA_FILE].strip() in path.read_bytes()
-
-
-def _install(files: Mapping[str, bytes], user: pwd.struct_passwd, installation: Path) -> None:
+def _make_folders(user: pwd.struct_passwd, installation: Path) -> None:
     owner = user.pw_uid, user.pw_gid
     if not os.path.lexists(INSTALL):
         _make_folder(INSTALL.parent, 0o755)
@@ -108,19 +93,30 @@ def _install(files: Mapping[str, bytes], user: pwd.struct_passwd, installation: 
     os.chown(ETC, *owner)
     _make_folder(STATE, 0o755)
     for name in CONFS:
-        _make_folder(STATE / Path(name).stem, 0o750, owner)
-    if not _has_ca(files):
-        _write(ETC / CA_FILE, files[CA_FILE], 0o644, owner)
-    _write(ETC / SERVER_FILE, files[SERVER_FILE], 0o600, owner)
-    click.echo(f"Installed the certificate {ETC / SERVER_FILE}.")
-    for name in CONFS:
-        if not (path := ETC / name).exists():
-            _write(path, files[name], 0o600, owner)
-            click.echo(f"Installed {path}.")
-            continue
-        kept, wanted = values_in(path.read_bytes()), values_in(files[name])
-        keys = ", ".join(key for key, value in wanted.items() if kept.get(key) != value)
-        click.echo(printable(f"Kept {path}{keys and f'; the bundle has other values for {keys}'}."))
+        _make_folder(home := STATE / Path(name).stem, 0o750)
+        if not home.stat().st_uid:  # it may also be the mount point of a new disk
+            os.chown(home, *owner)
+
+
+def _install(
+    files: Files,
+    present: Files,
+    changes: Files,
+    user: pwd.struct_passwd,
+) -> None:
+    for name, data in changes.items():  # the CAs come first
+        _write(ETC / name, data, 0o644 if name == CA_FILE else 0o600, (user.pw_uid, user.pw_gid))
+        if name in CONFS and name in present:
+            click.echo(f"Added {METRICS_KEY} to {ETC / name}; it applies after a restart.")
+        else:
+            click.echo(f"Installed {ETC / name}.")
+    if SERVER_FILE not in changes:
+        again = " Its new one has a new CA: join all other machines, and then this one again."
+        click.echo(f"Kept the certificate.{again if files[SERVER_FILE] else ''}")
+    for name in filter(present.__contains__, CONFS):
+        kept, wanted = values_in(changes.get(name, present[name])), values_in(files[name])
+        if keys := ", ".join(key for key, value in wanted.items() if kept.get(key) != value):
+            click.echo(printable(f"Kept {ETC / name}; the bundle has other values for {keys}."))
 
 
 def _write(path: Path, data: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
@@ -130,35 +126,56 @@ def _write(path: Path, data: bytes, mode: int, owner: tuple[int, int] | None = N
         raise OSError(e.errno, e.strerror, str(path)) from e
 
 
-def _make_folder(path: Path, mode: int, owner: tuple[int, int] | None = None) -> None:
+def _make_folder(path: Path, mode: int) -> None:
     """Create a folder with this mode, whatever the umask; leave an existing one as it is."""
     if not path.is_dir():
         path.mkdir()
         path.chmod(mode)
-        if owner:
-            os.chown(path, *owner)
 
 
-def _command(name: str) -> list[str]:
+def _command(name: str, prefix: str = "") -> list[str]:
     """Return the command line of the server that has this file."""
-    return [f"{INSTALL}/bin/mq{Path(name).stem}", "-c", str(ETC / name)]
+    return [f"{INSTALL}/bin/mq{Path(name).stem}", "-c", str(ETC / f"{prefix}{name}")]
 
 
-def _check_as(user: pwd.struct_passwd) -> None:
-    """Let each server check its files as the service's user, who may lack rights that root has."""
+@contextmanager
+def _trial_copies(present: Files, changes: Files, user: pwd.struct_passwd) -> Iterator[None]:
+    """Write the new certificates, and configurations that name them, with their future rights."""
+    files = {name: present[name] for name in CONFS if name in present} | dict(changes)
+    try:
+        for name, data in files.items():
+            copy, mode, owner = data, 0o600, (user.pw_uid, user.pw_gid)
+            for named in changes.keys() - CONFS if name in CONFS else ():
+                copy = copy.replace(bytes(ETC / named), bytes(ETC / f"{_TRIAL}{named}"))
+            if name not in changes:
+                found = (ETC / name).stat()
+                mode, owner = stat.S_IMODE(found.st_mode), (found.st_uid, found.st_gid)
+            _write(ETC / f"{_TRIAL}{name}", copy, mode, owner)
+        yield
+    finally:
+        for name in files:
+            (ETC / f"{_TRIAL}{name}").unlink(missing_ok=True)
+
+
+def _check_as(user: pwd.struct_passwd, present: Files, changes: Files) -> None:
+    """Let each server check its future files as the service's user, who lacks root's rights."""
     runs = any(str(ETC / BROKER_CONF) in processes.words(p) for p in processes.pids_of("broker"))
     # A running broker would fail --check, because its ports and its store are in use.
     checks = [(name, "--check-access") for name in CONFS] + [(BROKER_CONF, "--check")] * (not runs)
-    for name, option in checks:
-        code, output = service.run([*_command(name), option], user, STATE / Path(name).stem)
-        if code:
-            raise CommandError(
-                f"As the user {USER}, {' '.join(_command(name))} {option} has failed:\n{output}\n"
-                "Nothing was started. Correct that, and join again."
-            )
-        for line in output.splitlines():
-            if line.startswith("warning: "):
-                click.echo(line)
+    with _trial_copies(present, changes, user):
+        for name, option in checks:
+            home = STATE / Path(name).stem
+            code, output = service.run([*_command(name, _TRIAL), option], user, home)
+            output = output.replace(_TRIAL, "")
+            if code:
+                raise CommandError(
+                    f"As the user {USER}, {' '.join(_command(name))} {option} would fail:\n"
+                    f"{output}\nNothing was installed or started."
+                    f" {service.closed_installation() or 'Correct that, and join again.'}"
+                )
+            for line in output.splitlines():
+                if line.startswith("warning: "):
+                    click.echo(line)
     click.echo(f"Checked the files as the user {USER}.")
 
 

@@ -17,6 +17,7 @@ from ledgermq.base.net.addresses import (
 )
 from ledgermq.tooling.errors import BadInputError
 
+VERSION: Final = 1
 CLUSTER: Final = "RaftCluster"
 GROUP: Final = "RaftNode00"
 NAME_SERVER_PORT, BROKER_PORT, RAFT_PORT, GRPC_PORT = 9876, 10911, 20911, 8081
@@ -41,6 +42,11 @@ class Machine(msgspec.Struct, frozen=True):
         """Its entry in dLegerPeers."""
         return f"{self.node}-{join_address(self.host, RAFT_PORT)}"
 
+    @property
+    def bundle(self) -> str:
+        """The name of its bundle's file."""
+        return f"{self.node}.bundle"
+
 
 class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     """A cluster.
@@ -50,6 +56,8 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         name: a host name in all certificates.
         balancer, floating_ip: at most one of them is the group address.
         allows_plain: clients without TLS are served too.
+        metrics_token: "" in a folder of 0.9.0, until the operator closes the metrics.
+        keeps_certificates: the folder has a new CA, which some clients may still lack.
     """
 
     version: int
@@ -61,6 +69,8 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     balancer: str = ""
     floating_ip: str = ""
     allows_plain: bool = False
+    metrics_token: str = ""
+    keeps_certificates: bool = False
 
     @property
     def name_servers(self) -> str:
@@ -103,7 +113,8 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         [host] = set(hosts) - {each.host for each in kept}
         # A machine that returns still has the configuration of its id.
         nodes = {each.host: each.node for each in self.former}
-        node = nodes.get(host, f"n{len(self.machines) + len(self.former)}")
+        last = max(int(each.node[1:]) for each in (*self.machines, *self.former))
+        node = nodes.get(host, f"n{last + 1}")
         former = (*(each for each in self.former if each.host != host), gone[0])
         return replace(self, machines=(*kept, Machine(node, host, gone[0].peer)), former=former)
 

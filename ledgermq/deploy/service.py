@@ -4,6 +4,7 @@ import grp
 import os
 import pwd
 import shutil
+import stat
 import subprocess
 import sys
 import sysconfig
@@ -86,14 +87,30 @@ def own_installation() -> Path:
 
 
 def service_user() -> pwd.struct_passwd:
-    """Return the service's user; create it and its group if it is missing."""
+    """Return the service's user; create it and its group if they are missing."""
+    try:
+        grp.getgrnam(USER)
+    except KeyError:
+        require(["groupadd", "--system", USER])
     with suppress(KeyError):
         return pwd.getpwnam(USER)
     shell = shutil.which("nologin", path=_SBIN) or "/bin/false"
-    has_group = USER in {group.gr_name for group in grp.getgrall()}
-    group = ["--gid", USER] if has_group else ["--user-group"]
-    require(["useradd", "--system", *group, "--home-dir", str(STATE), "--shell", shell, USER])
+    require(
+        ["useradd", "--system", "--gid", USER, "--home-dir", str(STATE), "--shell", shell, USER]
+    )
     return pwd.getpwnam(USER)
+
+
+def closed_installation() -> str:
+    """Return the cause and the repair if other users cannot read this installation; else ""."""
+    files = Path(sysconfig.get_path("scripts"), "mqbroker"), Path(ledgermq.__file__)
+    for path in (place for file in files for place in (*reversed(file.parents), file)):
+        if not (mode := path.stat().st_mode) & (stat.S_IXOTH if path.is_dir() else stat.S_IROTH):
+            return (
+                f"{path} has the mode {stat.S_IMODE(mode):o}, probably from a strict umask. Make"
+                f" the installation readable: chmod -R a+rX {sys.prefix}"
+            )
+    return ""
 
 
 def run(
@@ -114,7 +131,8 @@ def run(
             extra_groups=os.getgrouplist(user.pw_name, user.pw_gid) if user else None,
         )  # fmt: skip
     except OSError as e:
-        who, advice = (f" as the user {USER}", f" {INSTALL_ADVICE}") if user else ("", "")
+        who = f" as the user {USER}" if user else ""
+        advice = f" {closed_installation() or INSTALL_ADVICE}" if user else ""
         raise CommandError(f"Cannot run {command[0]}{who}: {e.strerror}.{advice}") from e
     except subprocess.TimeoutExpired as e:
         raise CommandError(f"{' '.join(command)} did not end within {_COMMAND_S} s.") from e

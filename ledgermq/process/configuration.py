@@ -1,5 +1,7 @@
 """The base classes of all servers' configurations. Each key is a field that `key()` makes."""
 
+# ruff: noqa: RUF009 (a call of key() makes a field)
+
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from difflib import get_close_matches
@@ -13,6 +15,7 @@ from ledgermq.base.config.properties import DEFAULT, with_source
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.own_machine import OwnMachine, Refusal, refuses_none
 from ledgermq.base.net.tls import settings as tls_settings
+from ledgermq.base.override import override
 
 from .restrictions import RESTRICTIONS
 
@@ -41,6 +44,10 @@ class ServerConfig:
         " without accounts, the server serves only its own machine; see security.md",
         default="`BIND_ADDRESS`, else none", important=True,
     )  # fmt: skip
+    metrics_token: v.Secret | None = key(
+        "metricsToken", v.Secret, None,
+        "The metrics are served only with the header `Authorization: Bearer` and this token",
+    )  # fmt: skip
 
     tls: tls_settings.TlsSettings = field(default_factory=tls_settings.TlsSettings, repr=False)
     file: Path | None = field(default=None, compare=False, repr=False)
@@ -61,6 +68,11 @@ class ServerConfig:
     def serves_others(self) -> bool:
         """Whether other machines are served."""
         return self.has_accounts or bool(self.bind_address)
+
+    @property
+    def has_open_metrics(self) -> bool:
+        """Whether it has accounts, but serves its metrics to anyone at all its addresses."""
+        return self.has_accounts and not (self.metrics_token or self.bind_address)
 
     @cached_property
     def refusal(self) -> Refusal:
@@ -126,6 +138,11 @@ class OnePortConfig(ServerConfig):
         "metricsPromExporterPort", v.exactly(0, 65535), 0,
         "Port of `GET /metrics` for Prometheus; 0 serves none",
     )  # fmt: skip
+
+    @property
+    @override
+    def has_open_metrics(self) -> bool:
+        return bool(self.metrics_prom_exporter_port) and super().has_open_metrics
 
     @property
     def port(self) -> int:

@@ -7,7 +7,9 @@ for it.
 from __future__ import annotations
 
 import asyncio
+import hmac
 import logging
+import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import accumulate, islice
@@ -15,6 +17,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from ledgermq.base import budget
+from ledgermq.base.config.values import Secret
 from ledgermq.base.errors import LedgerMQError, short_name
 from ledgermq.base.latency import Histogram
 from ledgermq.base.net.listening import Listener, listen, stop_listening
@@ -32,6 +35,8 @@ log = logging.getLogger(__name__)
 
 _REQUEST_BYTES = 8192
 _REQUEST_S = 10.0
+_CHALLENGE = "WWW-Authenticate: Bearer\r\n"
+_BEARER = re.compile(r"(?im)^authorization:[ \t]*bearer +([^\r ]+)")
 # Lines per chunk: a response may have 50 MB, so it is built, kept and sent in chunks.
 _LINES = 200
 # Labels that only some samples have, and the value.
@@ -93,8 +98,12 @@ class MetricsServer:
     """Serves Prometheus; `collect` is called for each of its requests."""
 
     def __init__(
-        self, collect: Collect, certificates: Callable[[], list[Certificate]] = list
+        self,
+        collect: Collect,
+        certificates: Callable[[], list[Certificate]] = list,
+        token: Secret | None = None,
     ) -> None:
+        self._token = token
         self._collect = collect
         self._certificates = certificates
         self._refusal: Refusal = refuses_none
@@ -152,6 +161,8 @@ class MetricsServer:
     async def _answer(self, request: str, transport: asyncio.BaseTransport) -> list[bytes]:
         if reason := self._refusal(transport):
             return _response("403 Forbidden", f"{reason}\n".encode())
+        if not self._has_token(request):
+            return _response("401 Unauthorized", b"Send metricsToken as a bearer token\n")
         method, path, *_ = [*request.split("\r\n", 1)[0].split(" "), "", ""]
         if path.partition("?")[0] != "/metrics":
             return _response("404 Not Found", b"The metrics are at /metrics\n")
@@ -163,6 +174,11 @@ class MetricsServer:
             log.warning("no metrics for this request: %s", e)
             return _response("503 Service Unavailable", f"{e}\n".encode())
         return _response("200 OK", *parts)
+
+    def _has_token(self, request: str) -> bool:
+        found = _BEARER.search(request)
+        given = found[1].encode("latin-1") if found else b""
+        return not self._token or hmac.compare_digest(given, self._token.text.encode())
 
     async def _make_text(self) -> list[bytes]:
         figures = await self._collect()
@@ -198,7 +214,7 @@ def open_to_all(port: int) -> str:
     """Return a warning for a server with accounts: its metrics need no account."""
     return (
         f"accounts do not protect port {port} (metricsPromExporterPort): any host that"
-        " reaches it can read metrics, with topic and group names. Let only Prometheus reach it"
+        " reaches it can read metrics, with topic and group names. Set metricsToken"
     )
 
 
@@ -242,6 +258,7 @@ def _escaped(text: str) -> str:
 def _response(status: str, *body: bytes) -> list[bytes]:
     head = (
         f"HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+        f"{_CHALLENGE if status.startswith('401') else ''}"
         f"Content-Length: {sum(map(len, body))}\r\nConnection: close\r\n\r\n"
     )
     return [head.encode(), *body]

@@ -159,7 +159,7 @@ class OnePortProgram(Program[P]):
     @override
     def prepare(self, reading: Reading[P]) -> None:
         config = reading.config
-        metrics_port = config.metrics_prom_exporter_port
+        metrics_port = 0 if config.metrics_token else config.metrics_prom_exporter_port
         if config.acl_enable and metrics_port and not is_loopback(config.host):
             self.reporter.warn([open_to_all(metrics_port)])
         wait_for_closing_ports([(config.host, config.port)], self.reporter.warn)

@@ -81,8 +81,13 @@ def do_what_the_text_says(lan: Lan, next_block: str) -> None:
         blocks = (block.text for block in blocks_of(ROOT / "docs" / BY_HAND))
         lan.host(NEW).type(next(text for text in blocks if "useradd" in text), "the installation")
     if "restoreStore" in next_block:
+        first = lan.host(FIRST)
+        assert "ledgermq-backup.timer" in first.type("systemctl list-timers", "the timer")
+        first.type("sleep 1; systemctl start ledgermq-backup", "the second night")
+        _, newest = sorted((first.root / "backup").glob("RaftNode00-n0-*"))
+        newest.rename(first.root / "backup/chosen")
         for address in (SECOND, NEW):
-            run("cp", "-a", lan.host(FIRST).root / "backup", lan.host(address).root)
+            run("cp", "-a", first.root / "backup", lan.host(address).root)
 
 
 def leader_at(host: Host) -> str:

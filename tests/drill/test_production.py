@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.drill.fast_try import ROOT
 from tests.drill.hosts import Host, Lan, missing, run
@@ -99,6 +100,10 @@ bodies = []
 worker = sync.SimpleConsumer("stock", "Orders", start="earliest", ordered=True)
 testing.drain(worker, lambda message: bodies.append(message.body.decode()))
 print(*sorted(bodies))
+"""
+SCRAPE = """import sys, urllib.request as r
+header = {"Authorization": f"Bearer {sys.argv[2]}"}
+print(r.urlopen(r.Request(f"http://{sys.argv[1]}/metrics", headers=header), timeout=10).read())
 """
 
 
@@ -203,7 +208,7 @@ def check_programs(site: Site, libraries: dict[str, str]) -> None:
     """Each program has only the settings that createProfile has printed for it."""
     printed = site.type(step("createProfile"))
     sections = re.findall(r"(?m)^(\w.*):\n((?:  .*\n)+)", printed)
-    profile, classic, grpc_java, grpc_python = (
+    profile, classic, _spring, grpc_java, grpc_python = (
         [line.strip() for line in lines.splitlines()] for _, lines in sections
     )
     sources = {
@@ -231,8 +236,13 @@ def check_programs(site: Site, libraries: dict[str, str]) -> None:
     )
     assert "no permission" in site.fails(f"({profile[0]}; mqadmin sendMessage -t Bills -p 1)")
     java_admin = f"{classic[1]} {flags} -cp '{libraries['classic']}'"
-    java_admin += " org.apache.rocketmq.tools.command.MQAdminStartup listUser -c RaftCluster"
-    assert re.search(r"(?m)^shop ", site.type(f"ROCKETMQ_HOME=/srv/tools {java_admin}"))
+    java_admin += " org.apache.rocketmq.tools.command.MQAdminStartup"
+    for words, shown in (
+        ("listUser -c RaftCluster", "(?m)^shop "),
+        ("topicList", "Orders"),
+        (f"getNamesrvConfig -n {MACHINES[0]}:9876", "listenPort"),
+    ):
+        assert re.search(shown, site.type(f"ROCKETMQ_HOME=/srv/tools {java_admin} {words}"))
 
 
 def check_stranger(site: Site) -> None:
@@ -240,7 +250,7 @@ def check_stranger(site: Site) -> None:
     changes = (
         "consumeMessage -t Orders", "sendMessage -t Orders -p 1", "wipeWritePerm -b RaftNode00",
         "deleteTopic -c RaftCluster -t Orders", "updateKvConfig -s a -k b -v c",
-        "createUser -c RaftCluster -u stranger -p stranger",
+        "createUser -c RaftCluster -u stranger -p stranger", "topicList", "getNamesrvConfig",
     )  # fmt: skip
     for tls in ("false", "true"):
         for words in changes:
@@ -248,6 +258,11 @@ def check_stranger(site: Site) -> None:
             assert "grpc-java" not in site.fails(f"{mqadmin} {words} -n {MACHINES[0]}:9876")
     assert "grpc-java" in site.type("mqadmin consumeMessage -t Orders")
     site.type("mqadmin sendMessage -t Orders -p 1")
+    [job] = yaml.safe_load(site.type("cat prod/prometheus.yml"))["scrape_configs"]
+    for target in job["static_configs"][0]["targets"]:
+        assert "401" in site.fails(f"python -c '{SCRAPE}' {target} guessed")
+        token = job["authorization"]["credentials"]
+        assert "process_cpu" in site.type(f"python -c '{SCRAPE}' {target} {token}")
     for name in (
         "/etc/ledgermq/broker.conf",
         "/etc/ledgermq/server.pem",
@@ -286,7 +301,7 @@ def test_from_empty_machines_to_a_replacement_and_a_renewal(site, libraries):
             "systemctl show -p MainPID ledgermq-namesrv ledgermq-broker@broker ledgermq-proxy"
         )
         pids = site.host(NEW).type(show_pids, "pids")
-        assert "Kept /etc/ledgermq/broker.conf" in site.follow(site.type(step("init prod\n")))
+        assert "Installed /etc/ledgermq/server.pem" in site.follow(site.type(step("init prod\n")))
         wait_until(lambda: not old & served_certificates(site, members), 30, "new certificates")
         assert site.host(NEW).type(show_pids, "pids") == pids
     assert re.findall(r" (n\d) ", site.type("mqadmin groupStatus | sort -k 2")) == [
@@ -296,6 +311,25 @@ def test_from_empty_machines_to_a_replacement_and_a_renewal(site, libraries):
     ]
     assert "Verdict: passed" in site.type("ledgermq drill --yes --max-pause 3s")
     site.type("mqadmin doctor")
+    check_lost_folder(site, members)
+
+
+def check_lost_folder(site: Site, members: list[str]) -> None:
+    """A client with the old CA works until the last step, and the messages stay."""
+    old = served_certificates(site, members)
+    site.type("mv prod lost")
+    printed = site.type(console_block(ROOT / "docs/reference/deployment.md", "--recover"))
+    joins, _, renewal = printed.partition("2. Give every client")
+    with site.under_load():
+        site.follow(joins)
+        site.type("LEDGERMQ_PROFILE=lost/shop.profile mqadmin sendMessage -t Orders -p 1")
+        assert served_certificates(site, members) == old
+        site.type("cp prod/ca.pem lost/")
+        site.follow(site.follow(renewal))
+        wait_until(lambda: not old & served_certificates(site, members), 30, "new certificates")
+    site.type("LEDGERMQ_PROFILE=lost/shop.profile mqadmin sendMessage -t Orders -p 1")
+    assert "Verdict: passed" in site.type(step("ledgermq drill"), "y\n")
+    assert "grpc-java" in site.type("mqadmin consumeMessage -t Orders")
 
 
 def test_names_a_floating_ip_and_plain_clients(site):

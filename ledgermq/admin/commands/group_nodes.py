@@ -74,12 +74,14 @@ def _absent(leader: BrokerStatus, states: Collection[BrokerStatus]) -> dict[str,
 async def group_status(common: CommonOptions, broker_name: str | None) -> None:
     """Ask every node; the leader knows up to where each log is equal to its own."""
     rows: list[tuple[object, ...]] = []
+    has_answer = False
     async with common.session() as session:
         table = (await session.cluster_info()).broker_addr_table
         for name in sorted(table) if broker_name is None else [broker_name.strip()]:
             if name not in table:
                 raise AdminError(f"there is no group {name}", f"Groups: {', '.join(sorted(table))}")
             states = await _states(session, table[name])
+            has_answer |= bool(states)
             leader = states.get(table[name].leader or "", BrokerStatus())
             for address, state in states.items():
                 if not state.node:
@@ -97,6 +99,9 @@ async def group_status(common: CommonOptions, broker_name: str | None) -> None:
                 # A script takes each row for a node that runs, and may then restart the next one.
                 if output.on_terminal() and not common.as_json:
                     rows.append((name, node, "-", role, *[_UNKNOWN] * 3, *known))
+    if not has_answer:
+        cause = "no node has told its state" if table else "no broker is registered"
+        raise AdminError(cause, "See mqadmin doctor")
     output.show(_NODES.table(rows), as_json=common.as_json)
 
 

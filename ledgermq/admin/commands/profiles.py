@@ -10,7 +10,7 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.base.net.addresses import join_address, split_address
+from ledgermq.base.net.addresses import is_ip, join_address, split_address
 from ledgermq.client import profile
 from ledgermq.client.connection.encryption import encryption
 from ledgermq.client.errors import AdminError
@@ -157,6 +157,8 @@ def _settings(made: Profile) -> Iterator[str]:
         options += ["-Dtls.test.mode.enable=false", "-Dtls.client.authServer=true", f"-D{_CA}={ca}"]
     yield f"  java {shlex.join(options)}"
     yield ""
+    yield from _spring(made, has_tls=has_tls)
+    yield ""
     yield "Java, gRPC client:"
     yield (
         f"  ClientConfiguration.newBuilder().setEndpoints({json.dumps(endpoints)})"
@@ -164,9 +166,34 @@ def _settings(made: Profile) -> Iterator[str]:
     )
     yield ""
     yield "Python, gRPC client:"
-    # With TLS it cannot use a list of addresses.
-    first = endpoints.split(";")[0] if ca else endpoints
-    yield f"  ClientConfiguration({json.dumps(first)}, Credentials({keys}))"
-    if ca:
+    # It takes a list only of IPv4 addresses without TLS, and splits an address at its first colon.
+    places = endpoints.split(";")
+    hosts = [place[0] for place in map(split_address, places) if place]
+    is_list = not has_tls and all(is_ip(host) and ":" not in host for host in hosts)
+    usable = [place for place in places if not place.startswith("[")][: None if is_list else 1]
+    if usable:
+        yield f"  ClientConfiguration({json.dumps(';'.join(usable))}, Credentials({keys}))"
+    if usable and has_tls:
         yield "  tls_enable=True"
+    if usable and ca:
         yield f"  export GRPC_DEFAULT_SSL_ROOTS_FILE_PATH={shlex.quote(ca)}"
+    if usable != places:
+        limit = "stops with that one machine" if usable else "cannot use IPv6 addresses"
+        yield (
+            f"  This client {limit}. Let a host name resolve to all machines, run"
+            " `ledgermq init FOLDER --name NAME`, join them again, and repeat this command."
+        )
+
+
+def _spring(made: Profile, *, has_tls: bool) -> Iterator[str]:
+    """Its starter overrides -Dtls.enable, and then finds no route."""
+    assert made.keys
+    yield "Spring (rocketmq-spring), with the java options above:"
+    yield f"  rocketmq.name-server={made.name_servers}"
+    for side in ("producer", "consumer"):
+        yield f"  rocketmq.{side}.access-key={made.keys.access_key}"
+        yield f"  rocketmq.{side}.secret-key={made.keys.secret_key}"
+    if has_tls:
+        yield "  rocketmq.producer.tls-enable=true"
+        yield '  @RocketMQMessageListener(..., tlsEnable = "true")'
+        yield "  Spring Cloud Stream: spring.cloud.stream.rocketmq.binder.use-tls=true"

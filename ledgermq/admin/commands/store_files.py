@@ -6,6 +6,7 @@ Upstream has no such commands.
 import asyncio
 import os
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +18,17 @@ from ledgermq.admin.options import CONFIG_FILE
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
 from ledgermq.broker.store_tools import backup
+from ledgermq.broker.store_tools.dated_backups import next_backup
 from ledgermq.broker.store_tools.export_store import write_java_store
 from ledgermq.broker.store_tools.import_store import import_java_store
 
 from . import archive
 from .other_nodes import committed_elsewhere
+
+_USERS_GO_BACK = (
+    "warning: users, passwords and rules go back too. When the brokers run, repeat their later"
+    " changes, such as disabling a user; until then the earlier passwords are valid"
+)
 
 
 def _report(line: str) -> None:
@@ -50,20 +57,28 @@ def _backup_option(*, required: bool) -> Callable[[Any], Any]:
     " they may be running, or if this one has removed log files early on a full disk.",
     examples="""
         mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup/monday
+        mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup --keep 7
     """,
 )
 @CONFIG_FILE
 @_backup_option(required=True)
 @click.option("--force", is_flag=True, help="Copy the store even if it lacks messages.")
+@click.option(
+    "--keep", type=click.IntRange(1), metavar="N",
+    help="Write a dated folder inside -d. If that succeeds, keep this broker's last N there.",
+)  # fmt: skip
 @JSON_OPTION
-def backup_store(config_file: Path | None, folder: Path, force: bool, as_json: bool) -> None:
+def backup_store(
+    config_file: Path | None, folder: Path, force: bool, keep: int | None, as_json: bool
+) -> None:
     """Copy the files, and check the copy."""
     with reported_errors():
         config, _ = load_config(config_file, {}, os.environ)
         others = [] if force else asyncio.run(committed_elsewhere(config, _report))
-        backup.back_up(config, folder, _report, others, force=force)
+        with next_backup(config, folder, keep, _report) if keep else nullcontext(folder) as new:
+            backup.back_up(config, new, _report, others, force=force)
         done = "{store} is in {backup}, and every message there is whole."
-        _show(config, folder, done, as_json=as_json)
+        _show(config, new, done, as_json=as_json)
 
 
 @click.command(
@@ -71,7 +86,8 @@ def backup_store(config_file: Path | None, folder: Path, force: bool, as_json: b
     cls=Command,
     help="Fill the empty store of a stopped broker from a backup, or from its group's archive. To"
     " take a group back, restore all its nodes from the same source before you start the first."
-    " Stop Java, Go and C++ consumers meanwhile, or they can skip new messages. For a staging copy,"
+    " Stop Java, Go and C++ consumers meanwhile, or they can skip new messages. Users and their"
+    " passwords go back too. For a staging copy,"
     " add --other-members, and give its files their own brokerName, dLegerGroup, dLegerPeers,"
     " namesrvAddr and archive.",
     examples="""
@@ -112,6 +128,8 @@ def restore_store(
             raise click.UsageError("--fence-old needs the file of a group's node.")
         if other_members and not config.in_group:
             raise click.UsageError("--other-members needs the file of a group's node.")
+        if config.authentication_enabled or config.init_authentication_user:
+            _report(_USERS_GO_BACK)
         if folder is None:
             archive.restore(
                 config, until, generation, as_json, other_members=other_members, fences=fences

@@ -41,7 +41,10 @@ def is_own_ip(ip: str) -> bool:
         return True
     import psutil  # noqa: PLC0415 (most connections do not need it)
 
-    found = (one for addresses in psutil.net_if_addrs().values() for one in addresses)
+    try:
+        found = [one for addresses in psutil.net_if_addrs().values() for one in addresses]
+    except OSError:  # the systemd units forbid its netlink socket; a guess could open a server
+        return False
     families = socket.AF_INET, socket.AF_INET6
     return any(one.family in families and _plain(one.address) == str(address) for one in found)
 

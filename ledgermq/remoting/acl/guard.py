@@ -7,6 +7,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import without_brackets
+from ledgermq.remoting.bodies.route import NEW_GROUP_WAITS
 from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
@@ -64,6 +65,7 @@ class AccessGuard:
     Attributes:
         retry_owners: returns the existing consumer groups that use a retry topic.
         is_being_filled: returns whether this node may lack users or rules that its group has.
+        waiting_for: returns the nodes without which its new group has no leader.
         fast: checks the frames of the batched paths.
         rejections: the consumer groups whose clients it has rejected.
     """
@@ -74,6 +76,7 @@ class AccessGuard:
         self._users = users
         self.retry_owners: Callable[[str], Sequence[str]] = lambda _topic: ()
         self.is_being_filled: Callable[[], bool] = lambda: False
+        self.waiting_for: Callable[[], str] = str
         self._once = LogOnce(log, _LOG_AGAIN_MS)
         self.rejections = Rejections()
         self.fast = FastCheck(self._grant, rules, users or UserTable())
@@ -92,7 +95,7 @@ class AccessGuard:
                 self.check(connection.remote, command)
             except PeerError as e:
                 if self._may_lack_user(command.ext.get(ACCESS_KEY, "")):
-                    raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, _BEING_FILLED) from e
+                    raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, self._why_empty()) from e
                 self._log_rejection(connection.remote, command.code, e.remark)
                 self.rejections.add(command, e.remark, mono_ms())
                 raise
@@ -102,6 +105,10 @@ class AccessGuard:
             return handler(connection, command)
 
         return checked
+
+    def _why_empty(self) -> str:
+        nodes = self.waiting_for()
+        return f"this node has no users yet: {NEW_GROUP_WAITS}{nodes}" if nodes else _BEING_FILLED
 
     def _may_lack_user(self, name: str) -> bool:
         """Whether a rejection may be wrong, because the stored users are not complete yet."""

@@ -468,3 +468,28 @@ def test_running_nodes_that_do_not_hear_each_other_are_a_partition(first_id, rol
     [finding] = (finding for check in CHECKS for finding in check(known))
     assert finding.problem == problem
     assert "n1 does not hear n0" in finding.evidence
+
+
+def found_in(facts):
+    return [finding for check in CHECKS for finding in check(facts)]
+
+
+def test_a_new_group_with_users_names_the_node_that_it_waits_for():
+    waits = PeerError(
+        14, "this node has no users yet: its new broker group waits for n2 at c:20911"
+    )
+    statuses = {LEADER: waits, FOLLOWER: PeerError(14, "this node cannot check users")}
+    [found] = found_in(facts_of({"n": info(LEADER, FOLLOWER, first_id=1)}, statuses=statuses))
+    assert (found.evidence, "firewall" in found.cause) == ("waits for n2 at c:20911", True)
+
+
+def test_another_release_open_metrics_and_pure_python_are_named():
+    old = UP | {"brokerVersionDesc": "ledgermq-0.9.0", "isPurePython": "true"}
+    new = UP | {"brokerVersionDesc": "ledgermq-0.10.0"}
+    statuses = {"a:1": new, "b:1": old, "c:1": new | {"openMetrics": "true"}}
+    facts = facts_of({"n": info(*statuses)}, statuses=statuses, now_ms=60_000)
+    assert [found.problem for found in found_in(facts)] == [
+        "anyone can read the metrics of c:1",
+        "another release than the rest runs at b:1",
+    ]
+    assert "at b:1 have no C extensions" in next(command.installations.notes(facts.statuses))

@@ -2,9 +2,11 @@
 
 import json
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
 import pytest
 
+from ledgermq.namesrv import confirmed_users
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.acl import UserInfo
@@ -50,7 +52,8 @@ async def test_a_broker_without_the_line_is_not_registered(tmp_path, caplog):
         await until(lambda: "request 103 of 127.0.0.1 refused" in caplog.text, what="the refusal")
         assert not server.table.cluster_info().broker_addr_table
         assert (await ask(None, RequestCode.GET_BROKER_CLUSTER_INFO)).code == 0
-        assert b"of-servers" not in (await ask(None, RequestCode.GET_NAMESRV_CONFIG)).body
+        assert b"of-servers" not in (await ask(SERVERS, RequestCode.GET_NAMESRV_CONFIG)).body
+        assert (await ask(OPERATOR, RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER)).code == 0
         assert (await ask(SERVERS, *PUT)).code == 0
 
 
@@ -86,6 +89,21 @@ async def test_the_brokers_check_the_keys_of_operators(tmp_path):
             assert (reply.code, remark in reply.remark) == (16, True), reply.remark
         assert (await ask(APP, delete, {"topic": "Own", "clusterName": "RaftCluster"})).code == 0
         assert (await ask(OPERATOR, *wipe)).code == 0
+
+        assert (await ask(None, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": "TBW102"})).code == 0
+        assert (await ask(SERVERS, *PUT)).code == 0
+        fields = {"cluster": "RaftCluster", "namespace": "a"}
+        for code in (206, 219, 224, 311, 312, 313, 319):
+            for keys, expected in ((None, 16), (Credentials("app", "guessed"), 16), (APP, 0)):
+                assert (await ask(keys, code, fields)).code == expected, (code, keys)
+
+
+async def test_a_user_stays_confirmed_only_while_no_broker_responds(monkeypatch):
+    users, command = confirmed_users.ConfirmedUsers(None), request(206, {"AccessKey": "a"})
+    monkeypatch.setattr(confirmed_users, "_FRESH_MS", 0)
+    for reply, expected in ((None, None), ("", ""), (None, ""), ("no", "no"), (None, None)):
+        monkeypatch.setattr(users, "_ask", AsyncMock(return_value=reply))
+        assert await users.rejection(HOST, command, {}) == expected
 
 
 @pytest.mark.parametrize(

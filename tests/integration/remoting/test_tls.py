@@ -281,6 +281,24 @@ async def test_new_certificates_need_no_restart(
         assert "not valid" in await ask(address, trusting(authority))
 
 
+async def test_a_valid_certificate_stays_until_the_new_one_is_valid(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(tls_module, "_LOOK_INTERVAL_MS", 0)
+    keys, newer = authority.keys(), Authority(authority.folder, "newer")
+    async with serving(keys) as address:
+        expired(newer)
+        assert await ask(address, trusting(authority)) == "served"
+        assert "has expired" in caplog.text
+        newer.issue(not_before=datetime.now(UTC) + timedelta(seconds=2))
+        assert await ask(address, trusting(authority)) == "served"
+
+        async def is_taken() -> bool:
+            return await ask(address, trusting(newer)) == "served"
+
+        await until(is_taken)
+
+
 async def test_a_missing_unused_file_does_not_hide_a_new_certificate(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
+import yaml
 
 import ledgermq
 from ledgermq import Producer, sync
@@ -149,6 +150,19 @@ def test_a_key_file_and_a_tls_file_together_are_a_profile(path: Path) -> None:
     )
     found = read_profile(path)
     assert (found.keys, found.tls) == (Credentials("a", "b # c"), {CA: f"{path.parent}/it's"})
+
+
+@pytest.mark.parametrize("line", ["secretKey=a'b", 'secretKey = "a\'b"', "secretKey='a'b'"])
+def test_a_byte_order_mark_and_quotes_are_no_part_of_it(path: Path, line: str) -> None:
+    path.write_text(f"\ufeffaccessKey=shop\r\n{line}\r\n", "utf-8", newline="")
+    assert read_profile(path).keys == Credentials("shop", "a'b")
+
+
+@pytest.mark.parametrize("name", ["007", "no", "1.10", "Null", "1e3", "shop"])
+def test_java_reads_the_same_user(path: Path, name: str) -> None:
+    Profile(path, {"accessKey": name, "secretKey": "0x1f", "tls.enable": "true"}).write()
+    expected = {"accessKey": name, "secretKey": "0x1f", "tls.enable": True}
+    assert yaml.safe_load(path.read_text()) == expected
 
 
 def test_a_written_profile_is_private_and_both_yaml_and_properties(tmp_path: Path) -> None:

@@ -5,15 +5,18 @@ import os
 import pwd
 import re
 import ssl
+import tarfile
 import tempfile
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
+import yaml
 from cryptography import x509
 
 from ledgermq.base import flush
 from ledgermq.client.profile import read_profile
-from ledgermq.deploy import join, service
+from ledgermq.deploy import certificates, fit, join, service
 from ledgermq.deploy.bundle import pack, unpack, values_in
 from ledgermq.local import cli
 from tests.support.cluster import ROOT
@@ -191,7 +194,7 @@ class Machine:
             patch.setattr(join, name, path)
         user = pwd.struct_passwd(("ledgermq", "", os.getuid(), os.getgid(), "", "/", ""))
         patch.setattr(os, "geteuid", lambda: 0)
-        patch.setattr(join, "port_trouble", lambda host, _: "" if host == HOSTS[0] else "foreign")
+        patch.setattr(fit, "is_own_ip", HOSTS[0].__eq__)
         patch.setattr(join.processes, "pids_of", lambda _: [])
         patch.setattr(service, "own_installation", lambda: root)
         patch.setattr(service, "service_user", lambda: user)
@@ -236,12 +239,123 @@ def test_join_refuses_the_bundles_of_other_machines_and_clusters(run, machine, m
     run("join", "prod/n0.bundle")
     before = machine.files()
     run("init", "other", *HOSTS)
-    assert "another CA" in run("join", "other/n0.bundle", code=1)
+    said = run("join", "other/n0.bundle", code=1)
+    assert re.search("another CA.*--recover", said)
+    assert "move" not in said
     assert "Use n0.bundle here" in run("join", "prod/n1.bundle", code=2)
-    monkeypatch.setattr(join, "port_trouble", lambda *_: "behind NAT")
-    assert "the node n0, not of n1" in run("join", "prod/n1.bundle", code=1)
+    monkeypatch.setattr(fit, "is_own_ip", lambda _: False)  # behind NAT
+    assert "the node n0, not n1" in run("join", "prod/n1.bundle", code=1)
     assert machine.files() == before
     run("join", "prod/n0.bundle")
+
+
+def header(size: int) -> bytes:
+    member = tarfile.TarInfo("a")
+    member.size = size
+    return member.tobuf(tarfile.GNU_FORMAT)
+
+
+@pytest.mark.parametrize(("days", "told"), [(-810, "has expired"), (30, "is not valid yet")])
+def test_join_keeps_the_certificate_if_the_new_one_is_not_valid(
+    run, machine, monkeypatch, days, told
+):
+    class Shifted(datetime):
+        @classmethod
+        def now(cls, tz=None):
+            return datetime.now(tz) + timedelta(days)
+
+    run("join", "prod/n0.bundle")
+    before = machine.files()
+    monkeypatch.setattr(certificates, "datetime", Shifted)
+    run("init", "prod")
+    assert re.search(rf"{told}: it lasts from .*clock shows", run("join", "prod/n0.bundle", code=1))
+    assert machine.files() == before
+
+
+def test_join_refuses_a_certificate_without_the_group_address_in_use(run, machine):
+    run("init", "prod", "--floating-ip", "192.168.0.100")
+    run("join", "prod/n0.bundle")
+    before = machine.files()
+    run("init", "prod", "--floating-ip", "")
+    assert "Clients of 192.168.0.100 would refuse" in run("join", "prod/n0.bundle", code=1)
+    assert machine.files() == before
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [lambda pem: b"\xef\xbb\xbf# Ours\r\n" + pem.replace(b"\n", b"\r\n"), lambda _: b""],
+    ids=["windows", "emptied"],
+)
+def test_a_renewal_knows_its_cluster_after_an_edit_of_the_ca(run, machine, edit):
+    run("join", "prod/n0.bundle")
+    path = machine.etc / "ca.pem"
+    path.write_bytes(edited := edit(path.read_bytes()))
+    run("init", "prod")
+    run("join", "prod/n0.bundle")
+    assert machine.files() == files("n0") | ({"ca.pem": edited} if edited else {})
+
+
+@pytest.mark.parametrize("options", [(), ("--name=mq", "--floating-ip=10.0.0.9", "--allow-plain")])
+def test_a_lost_folder_returns_and_the_certificates_change_last(run, machine, options):
+    run("init", "prod", *options)
+    run("join", "prod/n0.bundle")
+    before, others, profile = (
+        machine.files(),
+        files("n2"),
+        Path("prod/operator.profile").read_text(),
+    )
+    Path("prod").rename("lost")
+    with tarfile.open("old.bundle", "w") as archive:
+        archive.add(machine.etc, ".")
+    assert "--new-certificates" in run("init", "prod", "--recover", "old.bundle")
+    assert Path("prod/operator.profile").read_text() == profile
+    assert Path("prod/prometheus.yml").read_text() == Path("lost/prometheus.yml").read_text()
+    both = Path("prod/ca.pem").read_bytes()
+    assert files("n2") == others | {"ca.pem": both, "server.pem": b""}
+    for _ in range(2):
+        assert "Kept the certificate" in run("join", "prod/n0.bundle")
+        run("init", "prod")
+    trusted = machine.files()["ca.pem"]
+    assert machine.files() == before | {"ca.pem": trusted}
+    assert {*x509.load_pem_x509_certificates(trusted)} == {*x509.load_pem_x509_certificates(both)}
+    run("init", "prod", "--new-certificates")
+    run("join", "prod/n0.bundle")
+    assert machine.files()["server.pem"] == files("n0")["server.pem"] != b""
+    handshake("n0", "mq" if options else HOSTS[0])
+
+
+def test_a_machine_takes_no_certificate_in_the_join_that_brings_its_ca(run, machine):
+    run("join", "prod/n0.bundle")
+    before = machine.files()["server.pem"]
+    run("init", "new", "--recover", "prod/n1.bundle", "--new-certificates")
+    assert "and then this one again" in run("join", "new/n0.bundle")
+    assert machine.files()["server.pem"] == before
+    run("join", "new/n0.bundle")
+    assert machine.files()["server.pem"] == files("n0", "new")["server.pem"]
+
+
+def test_a_recovered_folder_gives_no_id_twice(run):
+    run("init", "prod", *HOSTS)
+    run("init", "prod", *HOSTS[1:], "d")
+    run("init", "prod", *HOSTS[1:], "e")
+    run("init", "new", "--recover", "prod/n4.bundle")
+    assert "-i n4 -p n5-f:20911" in run("init", "new", *HOSTS[1:], "f")
+    assert files("n5", "new")["server.pem"]
+    assert not files("n1", "new")["server.pem"]
+
+
+def test_an_older_folder_closes_its_metrics_only_when_asked(run, machine):
+    plan = Path("prod/cluster.json")
+    plan.write_text(re.sub(r',\s*"metrics_token": "\w+"', "", plan.read_text()))
+    run("init", "prod")
+    run("join", "prod/n0.bundle")
+    assert not any(b"metricsToken" in text for text in machine.files().values())
+    assert "systemctl restart" in run("init", "prod", "--close-metrics")
+    assert run("join", "prod/n0.bundle").count("Added metricsToken") == 3
+    assert machine.files() == files("n0")
+    [job] = yaml.safe_load(Path("prod/prometheus.yml").read_text())["scrape_configs"]
+    assert job["authorization"] == {"credentials": broker("n1")["metricsToken"]}
+    assert len(job["static_configs"][0]["targets"]) == 9
 
 
 def test_join_refuses_what_is_no_whole_bundle(run, machine):
@@ -252,6 +366,9 @@ def test_join_refuses_what_is_no_whole_bundle(run, machine):
         b"text",
         pack(whole)[:2000],
         pack(half_pair),
+        pack(whole | {"ca.pem": b""}),
+        header(1) + bytes(512) + header(-512) + bytes(2048),
+        header(1 << 70) + bytes(2048),
         pack(whole | {"broker.conf": b""}),
     ):
         Path("wrong").write_bytes(data)
@@ -274,11 +391,17 @@ def test_join_names_the_full_disk_and_can_be_repeated(run, machine, module, name
     assert machine.files() == files("n0")
 
 
-def test_a_failed_check_starts_nothing(run, machine):
+def test_a_failed_check_installs_nothing(run, machine):
     machine.check = 1, "cannot read server.pem"
     said = run("join", "prod/n0.bundle", code=1)
     assert "cannot read server.pem" in said
     assert "runuser" not in said
+    assert not machine.files()
+
+
+def test_join_says_that_the_c_extensions_are_missing(run, machine, monkeypatch):
+    monkeypatch.setattr(join, "IS_COMPILED", False)
+    assert "no C extensions" in run("join", "prod/n0.bundle")
 
 
 def test_a_link_into_a_home_folder_is_hidden_too(tmp_path):

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from ledgermq.base.config.values import Secret
 from ledgermq.process import metrics
 from ledgermq.process.metrics import Figures, MetricsServer
 from tests.support import free_ports, until
@@ -54,6 +55,21 @@ async def test_all_who_ask_at_the_same_time_get_one_text(served: Served) -> None
         assert (await reader.read()).startswith(b"HTTP/1.1 200 OK")
         writer.close()
     assert served.collected <= 2, "one for the first, one for those who came later"
+
+
+@pytest.mark.parametrize(
+    ("header", "status"),
+    [("", 401), ("Authorization: Bearer t", 401), ("X-Authorization: Bearer token", 401),
+     ("Authorization: Bearer token", 200), ("authorization:bearer token", 200)],
+)  # fmt: skip
+async def test_a_token_closes_the_metrics(served: Served, header: str, status: int) -> None:
+    served.server._token, served.samples = Secret("token"), []
+    served.is_ready.set()
+    reader, writer = await asyncio.open_connection("127.0.0.1", served.port)
+    writer.write(f"GET /metrics HTTP/1.1\r\n{header}\r\n\r\n".encode())
+    assert (await reader.read()).startswith(b"HTTP/1.1 %d" % status)
+    assert served.collected == (status == 200)
+    writer.close()
 
 
 async def test_who_never_reads_is_disconnected(

@@ -4,7 +4,13 @@ from collections.abc import Iterator, Mapping
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.dial import TlsError
-from ledgermq.remoting.bodies.route import CERTIFICATE_ENDS, HAS_ACCOUNTS, IS_OPEN, NOT_IN_EFFECT
+from ledgermq.remoting.bodies.route import (
+    CERTIFICATE_ENDS,
+    HAS_ACCOUNTS,
+    IS_OPEN,
+    NOT_IN_EFFECT,
+    OPEN_METRICS,
+)
 
 from .finding import Finding
 
@@ -14,8 +20,8 @@ def findings(tables: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
     for text, servers in _servers_by_text(tables, NOT_IN_EFFECT).items():
         yield Finding(
             f"a changed file is not in effect at {servers}",
-            "It cannot be loaded, so the old certificate or the old accounts stay valid. A restart"
-            " would fail",
+            "It cannot be used, so the old certificate or the old accounts stay valid. After a"
+            " restart the server would not work",
             text,
             "Correct the file or its permissions; the server keeps trying to load it",
         )
@@ -25,6 +31,14 @@ def findings(tables: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
             "After its end no new connection opens, and running clients stop at the next failover",
             text,
             "Replace the certificate and its key, and check the job that should have renewed them",
+        )
+    if servers := _servers_by_text(tables, OPEN_METRICS).get("true", ""):
+        yield Finding(
+            f"anyone can read the metrics of {servers}",
+            "They have accounts, but their metrics show the names and counts of all topics",
+            "these servers have no metricsToken",
+            "Run ledgermq init FOLDER --close-metrics, and follow its steps. Without such a folder,"
+            " set that key at all servers, and give it to Prometheus (docs/operate.md)",
         )
     exposed = _servers_by_text(tables, IS_OPEN).get("true")
     if exposed and any(HAS_ACCOUNTS in table for table in tables.values()):

@@ -44,6 +44,15 @@ class Certificate(NamedTuple):
     start: datetime
     end: datetime
 
+    def invalidity(self) -> str:
+        """Return why it is not valid now, as the rest of a sentence; else ""."""
+        if self.start <= (now := datetime.now(UTC)) <= self.end:
+            return ""
+        state = "has expired" if self.end < now else "is not valid yet"
+        return (
+            f"{state}: it lasts from {self.start:%Y-%m-%d %H:%M} to {self.end:%Y-%m-%d %H:%M} UTC"
+        )
+
     def warning(self) -> str:
         """Return a warning if it has expired, or its renewal is overdue; else ""."""
         lifetime, now = self.end - self.start, datetime.now(UTC)
@@ -57,6 +66,11 @@ class Certificate(NamedTuple):
         )
 
 
+def certificates_in(pem: bytes) -> list[bytes]:
+    """Return the certificates of a PEM file in DER form; raise ValueError if one is damaged."""
+    return [b64decode(body) for body in _BODY.findall(pem.decode("latin-1"))]
+
+
 def read_certificate(file: Path, *, is_chain: bool = True) -> Certificate | None:
     """Return the certificate of a chain that needs renewal first; None: there is no good one.
 
@@ -65,8 +79,8 @@ def read_certificate(file: Path, *, is_chain: bool = True) -> Certificate | None
             may be outdated ones that nothing needs.
     """
     try:
-        bodies = _BODY.findall(file.read_text("latin-1"))[: None if is_chain else 1]
-        times = filter(None, (_VALIDITY.search(b64decode(body)) for body in bodies))
+        bodies = certificates_in(file.read_bytes())[: None if is_chain else 1]
+        times = filter(None, map(_VALIDITY.search, bodies))
         chain = [Certificate(file, _time(found[1]), _time(found[2])) for found in times]
     except (OSError, ValueError):
         return None

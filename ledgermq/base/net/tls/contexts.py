@@ -12,6 +12,7 @@ from ledgermq.base.errors import CallerError
 from ledgermq.base.watched_files import WatchedFiles
 
 from .certificates import (
+    Certificate,
     Side,
     can_load,
     load_authorities,
@@ -37,7 +38,7 @@ class TlsContext:
     """An `ssl.SSLContext` that follows its files: a new certificate needs no restart.
 
     They are looked at when a connection is opened, at most once a second. While new ones cannot be
-    used, the context of before stays.
+    used, the context of before stays. So does a valid certificate while the new one is not valid.
 
     Attributes:
         certificate: this process's own one in the context.
@@ -60,6 +61,7 @@ class TlsContext:
         self._own_path = None if is_test else settings.path(keys[0])
         self.files = WatchedFiles(lambda: self._paths, "The certificates of before stay in use")
         self._looked_ms = mono_ms()
+        self._leaf: Certificate | None = None
         self._load()
 
     def __call__(self) -> ssl.SSLContext:
@@ -74,7 +76,10 @@ class TlsContext:
         return self._context
 
     def _load(self) -> None:
-        self._context = self._build()
+        leaf = read_certificate(self._own_path, is_chain=False) if self._own_path else None
+        if leaf and leaf.invalidity() and self._leaf and not self._leaf.invalidity():
+            raise CallerError(f"the certificate {leaf.file} {leaf.invalidity()}")
+        self._context, self._leaf = self._build(), leaf
         read = (read_certificate(path, is_chain=path == self._own_path) for path in self._paths)
         self._in_use = [found for found in read if found]
         self.certificate = next((c for c in self._in_use if c.file == self._own_path), None)

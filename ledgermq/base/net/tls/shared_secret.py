@@ -39,8 +39,20 @@ def read_secrets(path: Path) -> list[bytes]:
 
 @lru_cache(maxsize=16)
 def derived_secret(name: str, password: str) -> bytes:
-    """Return the secret for an account. Strangers get proofs, so each guess must be expensive."""
-    return scrypt(password.encode(), salt=f"ledgermq peer {name}".encode(), n=1 << 14, r=8, p=1)
+    """Return the secret for an account. Strangers get proofs, so each guess must be expensive.
+
+    Raises:
+        CallerError: OpenSSL has no scrypt.
+    """
+    secret, salt = password.encode(), f"ledgermq peer {name}".encode()
+    try:
+        return scrypt(secret, salt=salt, n=1 << 14, r=8, p=1)
+    except ValueError as e:
+        raise CallerError(
+            f"OpenSSL refuses scrypt, as in FIPS mode ({e}), so the brokers cannot derive the"
+            " secret of their replication. Set peerSecretFile at all of them"
+            " (docs/reference/secure-by-hand.md)"
+        ) from e
 
 
 class SharedSecret:

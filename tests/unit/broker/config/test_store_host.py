@@ -83,3 +83,11 @@ async def test_silent_resolver_delays_only_one_look_up(monkeypatch: pytest.Monke
     await until(store_host._finding.done)
     await store_host.look_up()
     assert store_host.host == "198.51.100.2"
+
+
+@pytest.mark.parametrize(("outside", "used"), [("10.0.0.2", "10.0.0.2"), (None, "127.0.1.1")])
+def test_a_name_on_loopback_gets_the_address_that_others_reach(known, monkeypatch, outside, used):
+    known[:] = ["127.0.1.1"]
+    monkeypatch.setattr("ledgermq.broker.config.store_host.source_address", lambda _: outside)
+    assert StoreHost("mq1", 1).packed == pack_host(f"{used}:1")
+    assert StoreHost("localhost", 1).packed == pack_host("127.0.1.1:1")

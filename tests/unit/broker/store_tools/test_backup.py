@@ -11,6 +11,7 @@ from ledgermq.broker.queues.queue_snapshot import Progress, encode_head, encode_
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.store_tools.backup import back_up, restore
 from ledgermq.broker.store_tools.completeness import Committed
+from ledgermq.broker.store_tools.dated_backups import next_backup
 from ledgermq.dledger.errors import CallerError, DamagedError
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store.member_store import MemberStore
@@ -71,6 +72,28 @@ def test_a_node_returns_without_its_vote(tmp_path: Path, member: MemberStore) ->
         state = store.hard_state
         assert (state.term, state.vote, store.standing) == (3, None, Standing.LOST)
         store.close(None)
+
+
+def test_an_old_backup_goes_only_after_a_new_one(tmp_path: Path, member: MemberStore) -> None:
+    config, folder = node(tmp_path / "n0"), tmp_path / "backup"
+    first, second, killed = (f"{GROUP}-n0-2020-01-0{day}T030000Z" for day in (1, 2, 3))
+    others = {"monday", "Second-n0-2019-01-01T030000Z", f"{GROUP}-n1-2019-01-01T030000Z"}
+    for name in (first, second, f"{killed}.unfinished", *others):
+        (folder / name / "data").mkdir(parents=True)
+
+    def names() -> set[str]:
+        return {path.name for path in folder.glob("[!.]*")} - others
+
+    with pytest.raises(CallerError, match="lacks"), next_backup(config, folder, 2, quiet) as new:
+        back_up(config, new, quiet, [Committed("n1", 99)])
+    assert names() == {first, second}
+    with next_backup(config, folder, 2, quiet) as new:
+        with pytest.raises(CallerError, match="is running"), next_backup(config, folder, 2, quiet):
+            pass
+        back_up(config, new, quiet)
+    assert names() == {second, new.name}
+    assert all((folder / name).exists() for name in others)
+    restore(node(tmp_path / "new"), new, quiet)
 
 
 def test_a_copy_must_have_what_others_have_committed(tmp_path: Path, member: MemberStore) -> None:

@@ -1,0 +1,35 @@
+"""The findings and notes of `mqadmin doctor` about what the brokers have installed."""
+
+from collections.abc import Iterator, Mapping
+
+from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.compiled import HOW_TO_COMPILE
+from ledgermq.remoting.bodies.route import IS_PURE
+
+from .finding import Finding
+
+
+def _own(statuses: Mapping[str, object]) -> dict[str, BrokerStatus]:
+    return {a: s for a, s in statuses.items() if isinstance(s, BrokerStatus) and s.is_own}
+
+
+def findings(statuses: Mapping[str, object]) -> Iterator[Finding]:
+    """Yield a finding if ledgermq's brokers run different releases."""
+    by_version: dict[str, list[str]] = {}
+    for address, status in _own(statuses).items():
+        by_version.setdefault(status.version, []).append(address)
+    if len(by_version) > 1:
+        groups = sorted(by_version.items(), key=lambda item: (len(item[1]), item[0]))
+        others = [address for _, addresses in groups[:-1] for address in addresses]
+        yield Finding(
+            f"another release than the rest runs at {', '.join(others)}",
+            "An upgrade is under way, or it has missed a machine or a second broker on one",
+            "; ".join(f"{version}: {', '.join(addresses)}" for version, addresses in groups),
+            "Finish the upgrade, and restart every broker of each machine (docs/upgrade.md)",
+        )
+
+
+def notes(statuses: Mapping[str, object]) -> Iterator[str]:
+    """Yield a note about the brokers without C extensions."""
+    if pure := [address for address, status in _own(statuses).items() if IS_PURE in status.table]:
+        yield f"Note: the brokers at {', '.join(pure)} have no C extensions. {HOW_TO_COMPILE}."
