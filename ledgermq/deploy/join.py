@@ -37,7 +37,7 @@ _TRIAL: Final = ".trial-"
 def join(bundle: Path) -> None:
     """Install a bundle of `ledgermq init` on this machine, and start its servers; needs root.
 
-    It checks all files before it writes one. It can be repeated: it replaces the certificate, but
+    It checks all files before it changes one. It can be repeated: it replaces the certificate, but
     never a store or an existing setting.
     Without systemd, it prints the commands that start the servers.
     """
@@ -54,8 +54,11 @@ def join(bundle: Path) -> None:
         changes = fit.new_certificates(bundle, files, present) | _new_confs(files, present)
         user = service.service_user()
         _make_folders(user, installation)
-        _check_as(user, present, changes)
+        if present:
+            _check_as(user, present, changes)
         _install(files, present, changes, user)
+        if not present:  # nothing can break here, and the operator may have to edit these files
+            _check_as(user, changes, {})
         broker = BrokerConf(values_in((present | changes)[BROKER_CONF]))
         if not IS_COMPILED:
             click.echo(f"warning: this installation has no C extensions. {HOW_TO_COMPILE}.")
@@ -170,7 +173,7 @@ def _check_as(user: pwd.struct_passwd, present: Files, changes: Files) -> None:
             if code:
                 raise CommandError(
                     f"As the user {USER}, {' '.join(_command(name))} {option} would fail:\n"
-                    f"{output}\nNothing was installed or started."
+                    f"{output}\nNothing was {'changed' if changes else 'started'}."
                     f" {service.closed_installation() or 'Correct that, and join again.'}"
                 )
             for line in output.splitlines():

@@ -391,12 +391,15 @@ def test_join_names_the_full_disk_and_can_be_repeated(run, machine, module, name
     assert machine.files() == files("n0")
 
 
-def test_a_failed_check_installs_nothing(run, machine):
+def test_a_failed_check_starts_and_changes_nothing(run, machine):
     machine.check = 1, "cannot read server.pem"
     said = run("join", "prod/n0.bundle", code=1)
     assert "cannot read server.pem" in said
     assert "runuser" not in said
-    assert not machine.files()
+    assert (before := machine.files()) == files("n0"), "a first join leaves files to correct"
+    run("init", "prod")
+    assert "Nothing was changed" in run("join", "prod/n0.bundle", code=1)
+    assert machine.files() == before
 
 
 def test_join_says_that_the_c_extensions_are_missing(run, machine, monkeypatch):
