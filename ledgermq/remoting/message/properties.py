@@ -16,6 +16,8 @@ _VALUE_END: Final = "\x02"
 # The property in which mqproxy names the client of a send. Unlike a `PropertyName`, programs may
 # pass it on with the other properties of a received message.
 GRPC_SENDER: Final = "__SENDER"
+# Marks the copies of a half message whose sender has finished without an outcome, or has gone.
+SENDER_ENDED: Final = "__ENDED"
 # Characters in each block of `java_hash_blocks`.
 HASH_BLOCK_CHARS: Final = 32
 _BLOCK_END = struct.Struct(f">{HASH_BLOCK_CHARS - 4}xI")

@@ -2,9 +2,10 @@
 
 import pytest
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.proxy.schema import pb
 from tests.support import until
-from tests.unit.proxy.endpoint import Endpoint
+from tests.unit.proxy.endpoint import Endpoint, message
 
 TRANSACTION = 4
 PRODUCER = pb.Settings(client_type=1, publishing={"topics": [{"name": "T"}]})
@@ -70,3 +71,34 @@ async def test_only_a_confirmed_check_counts(tmp_path):
             assert [t.checks for t in table.values()] == [0, 0, 0]
             stream.unconfirmed[-1]()
             await until(lambda: sorted(t.checks for t in table.values()) == [0, 1, 1], 9)
+
+
+async def test_brokers_learn_which_senders_have_gone(tmp_path, monkeypatch):
+    monkeypatch.setattr("ledgermq.proxy.clients.producer._RECONNECT_S", 0.5)
+    async with Endpoint(tmp_path, transaction_timeout_ms=600_000) as endpoint:
+        await endpoint.create("T", "TRANSACTION")
+        table = (await endpoint.group.leader()).delivery.transactions._open
+        names = "reconnects", "calls", "shuts down", "crashes"
+        for name in names:
+            with endpoint.telemetry(PRODUCER, client=name) as stream:
+                await stream.command()
+                half = message("T", name.encode(), kind=TRANSACTION)
+                await endpoint.ask("SendMessage", client=name, messages=[half])
+            (client,) = endpoint.app._clients.find(name, None)
+            await until(lambda client=client: not client.streams)
+            ended_ms = mono_ms()
+            await until(lambda ms=ended_ms: mono_ms() > ms)
+            if name == "reconnects":
+                again = endpoint.telemetry(PRODUCER, client=name)
+                await again.__enter__().command()
+            elif name == "calls":
+                await endpoint.ask("Heartbeat", client=name)
+            elif name == "shuts down":
+                await endpoint.ask("NotifyClientTermination", client=name)
+
+        def ended():
+            return [names[key] for key, one in sorted(table.by_key.items()) if one.has_ended]
+
+        await until(lambda: "crashes" in ended())
+        assert ended() == ["shuts down", "crashes"]
+        again.__exit__(None, None, None)

@@ -144,9 +144,13 @@ class Producer:
         commits = self._rng.random() < 0.6
         outcome = SysFlag.TRANSACTION_COMMIT if commits else SysFlag.TRANSACTION_ROLLBACK
         stored = await self._send_half(to, outcome, is_long=self._rng.random() < 0.3)
-        if stored is not None and self._rng.random() < 0.6:
-            pos = parse_offset_msg_id(stored.msg_id).offset
-            await self._end(stored.queue_offset, pos, outcome)
+        if stored is None:
+            return
+        half = stored.queue_offset, parse_offset_msg_id(stored.msg_id).offset
+        if (choice := self._rng.random()) < 0.6:
+            await self._end(*half, outcome)
+        elif choice < 0.8:
+            await self._ask(*half, 0)  # the sender has finished without an outcome
 
     async def slow_transaction(self, to: Subscription) -> None:
         """Work while checks roll the transaction back, maybe with renewals; then end it twice."""
@@ -157,9 +161,11 @@ class Producer:
         if stored is None:
             return
         half = stored.queue_offset, parse_offset_msg_id(stored.msg_id).offset
-        for _ in range(self._rng.randint(1, 3)):
+        for number in range(self._rng.randint(1, 3)):
             if renews:
                 await self._renew(*half)
+            elif number == 2:
+                await self._ask(*half, 0, lmq_if_open=True)  # mqproxy has lost it for a while
             await asyncio.sleep(RENEW_MS / 1000 * self._rng.uniform(0.5, 1.2))
         if self._rng.random() < 0.3:
             if await self._insist(*half, SysFlag.TRANSACTION_ROLLBACK) in ("", WAS_ROLLED_BACK):
