@@ -42,7 +42,7 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
     MAY_BE_EMPTY = (
         v.addresses, v.client_host, v.command, v.group_address, v.metrics_host, v.name, v.names,
         v.peer_id, v.peer_ids, v.peers, v.text, v.url, path_of, *OPTIONAL_READERS,
-        v.Secret, archive_keys.bucket, archive_keys.endpoint, archive_keys.generation,
+        archive_keys.bucket, archive_keys.endpoint, archive_keys.generation,
     )  # fmt: skip
 
     inert: Mapping[str, str] = field(default_factory=dict)

@@ -66,7 +66,7 @@ def _class_key(name: str) -> Any:
 
 
 # The readers of keys for which an empty value means the default.
-OPTIONAL_READERS: Final = (initial_user, inner_credentials, upstream_class, v.own_host)
+OPTIONAL_READERS: Final = (initial_user, inner_credentials, upstream_class, v.own_host, v.Secret)
 
 
 @dataclass(frozen=True, kw_only=True)

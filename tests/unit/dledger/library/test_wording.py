@@ -24,6 +24,7 @@ OF_A_BROKER = re.compile(
 BASE = "net/splitter", "net/dial", "net/listening", "net/look_up", "watched_files", "net/tls/*"
 # The first two need keys that `Node` always sets, or never. `FrameDecoder` replaces the third.
 UNREACHABLE = "no certificate for the test mode", "nothing says which are valid", "only brokers and"
+UNREACHABLE += ("refuses scrypt",)  # only brokers derive a secret from an account
 
 
 def texts_of(path):
