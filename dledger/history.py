@@ -1,24 +1,40 @@
-"""A member's recent leaders and dropped entries, for its status. No I/O: callers pass the time."""
+"""A member's recent leaders, commits and dropped entries. No I/O: callers pass the time."""
 
 from collections import deque
 from dataclasses import dataclass
 
 from .ids import NodeId
 
-# How many leaders, drops and terms of the log a status lists.
+# How many leaders, periods, drops and terms of the log a status lists.
 KEPT = 8
-# A paused process reads old frames when it resumes. They all arrive within this time.
-_BACKLOG_MS = 300
 
 
 @dataclass(slots=True)
 class KnownLeader:
-    """The leader of a term, and the time in which this member has seen it work."""
+    """The leader of a term, and since when this member knows it."""
 
     node: NodeId
     term: int
     first_ms: int
+
+
+@dataclass(slots=True)
+class Period:
+    """A time in which the group has committed entries without a pause, or had none to commit.
+
+    Attributes:
+        number: counts the periods of this process.
+        index: the commit index at its end.
+        commit_ms: the time of the last commit; None if there was none.
+    """
+
+    number: int
+    leader: NodeId
+    term: int
+    first_ms: int
     last_ms: int
+    index: int
+    commit_ms: int | None = None
 
 
 class History:
@@ -26,35 +42,53 @@ class History:
 
     Attributes:
         leaders: oldest first.
+        periods: oldest first.
         drops: the time and the number of entries of each cut of the log, oldest first.
         dropped_entries: the sum of all cuts since the start.
     """
 
-    def __init__(self, silence_ms: int) -> None:
-        """After `silence_ms` without a sign of the leader, the next signs may be old ones."""
+    def __init__(self, self_id: NodeId, election_ms: int) -> None:
         self.leaders: deque[KnownLeader] = deque(maxlen=KEPT)
+        self.periods: deque[Period] = deque(maxlen=KEPT)
         self.drops: deque[tuple[int, int]] = deque(maxlen=KEPT)
         self.dropped_entries = 0
-        self._silence_ms = silence_ms
-        self._sign_ms = self._trusted_from_ms = 0
+        self._self_id = self_id
+        self._election_ms = self._pause_ms = election_ms
+        self._open: Period | None = None
 
     def add_leader(self, node: NodeId, term: int, now_ms: int) -> None:
         """Record the leader of a term, unless it is known."""
         if not self.leaders or self.leaders[-1].term != term:
-            self.leaders.append(KnownLeader(node, term, now_ms, now_ms))
-            self._sign_ms = self._trusted_from_ms = now_ms
+            self.leaders.append(KnownLeader(node, term, now_ms))
+            self._open = None
+            # Frames that have waited for a paused follower must not continue its period.
+            self._pause_ms = self._election_ms // (1 if node == self._self_id else 2)
 
     def serve(self, now_ms: int) -> None:
         """Record that this member, the newest leader, has begun to take messages."""
-        self.leaders[-1].first_ms = self.leaders[-1].last_ms = now_ms
+        self.leaders[-1].first_ms = now_ms
 
-    def confirm(self, at_ms: int) -> None:
-        """Record a sign that the newest leader has worked at this time."""
-        if at_ms - self._sign_ms > self._silence_ms:
-            self._trusted_from_ms = at_ms + _BACKLOG_MS
-        self._sign_ms = max(self._sign_ms, at_ms)
-        if self.leaders and at_ms >= self._trusted_from_ms:
-            self.leaders[-1].last_ms = max(self.leaders[-1].last_ms, at_ms)
+    @property
+    def has_period(self) -> bool:
+        """Whether the newest leader's term has a period."""
+        return self._open is not None
+
+    def extend(self, index: int, now_ms: int, *, is_commit: bool) -> bool:
+        """Continue the newest period until now; return False if it has ended."""
+        period = self._open
+        if period is None or now_ms - period.last_ms > self._pause_ms:
+            return False
+        period.last_ms, period.index = now_ms, index
+        if is_commit:
+            period.commit_ms = now_ms
+        return True
+
+    def begin(self, index: int, now_ms: int, *, is_commit: bool) -> None:
+        """Start a period of the newest leader."""
+        number, leader = self.periods[-1].number + 1 if self.periods else 0, self.leaders[-1]
+        commit_ms = now_ms if is_commit else None
+        self._open = Period(number, leader.node, leader.term, now_ms, now_ms, index, commit_ms)
+        self.periods.append(self._open)
 
     def add_drop(self, count: int, now_ms: int) -> None:
         """Record that a leader has replaced this many uncommitted entries."""

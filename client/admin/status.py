@@ -48,6 +48,18 @@ class SeenLeader(NamedTuple):
     last_age_ms: int
 
 
+class SeenPeriod(NamedTuple):
+    """A time in which a node has seen its group work; `commit_age_ms` is -1 without a commit."""
+
+    leader: str
+    term: int
+    number: int
+    commit_index: int
+    first_age_ms: int
+    last_age_ms: int
+    commit_age_ms: int
+
+
 class ArchiveStatus:
     """The archive's part of a status; only a leader reports how far the archive is behind."""
 
@@ -81,7 +93,8 @@ class BrokerStatus:
             Followers hear each other only in elections.
         reached_at: the address that it has dialled for each peer to which it is connected.
         terms: the last terms of its log, each with its first index; oldest first.
-        leaders: the last leaders that it has known; oldest first. See `Elections`.
+        leaders: the last leaders that it has known; oldest first.
+        periods: the last ones, oldest first; None if the broker does not report them.
         dropped_entries: the entries of all drops since its start.
         drops: the last drops; oldest first.
     """
@@ -151,6 +164,8 @@ class BrokerStatus:
         self.reached_at = {peer: "-".join(rest) for peer, *rest in rows(route.REACHED_AT, "-")}
         self.terms = {int(term): int(first) for term, first in rows(route.TERMS)}
         self.leaders = [SeenLeader(node, *map(int, rest)) for node, *rest in rows(route.LEADERS)]
+        periods = [SeenPeriod(node, *map(int, rest)) for node, *rest in rows(route.PERIODS)]
+        self.periods = periods if route.PERIODS in table else None
         self.drops = [Drop(*map(int, row)) for row in rows(route.DROPS)]
 
     def __repr__(self) -> str:

@@ -9,8 +9,9 @@ from ledgermq.client.admin.status import BrokerStatus, Traffic
 from ledgermq.remoting.bodies.route import NODE
 
 KEPT_MS = 3_600_000
-# After a longer silence a broker counts as down; it is asked twice a second.
-_SILENT_MS = 1500
+# A broker counts as down after more polls without a response. Unlike a time, their number does not
+# grow while the dashboard itself is stalled.
+_SILENT_POLLS = 3
 _KEPT_RUNS = 100
 
 LEADER, MASTER, CANDIDATE, DOWN, UNKNOWN = "leader", "master", "candidate", "down", "unknown"
@@ -45,6 +46,7 @@ class Broker:
         info: its last status (request 28).
         leader: the last status of its group's leader.
         responded_ms: when it responded last; 0 for never.
+        silent_polls: the polls of the dashboard since then.
         problem: why it did not respond the last time, else "".
         is_unreachable: that was an error, and not a timeout.
         refuses: that error was a refusal of the dashboard's keys.
@@ -60,6 +62,7 @@ class Broker:
     info: BrokerStatus = field(default_factory=BrokerStatus)
     leader: BrokerStatus = field(default_factory=BrokerStatus)
     responded_ms: int = 0
+    silent_polls: int = 0
     problem: str = ""
     is_unreachable: bool = False
     refuses: bool = False
@@ -103,11 +106,12 @@ class Broker:
             self.ended_runs.append(self.run)
         self.info, self.responded_ms, self.problem = info, now_ms, ""
         self.is_unreachable = self.refuses = False
+        self.silent_polls = 0
         self.look(now_ms)
 
     def look(self, now_ms: int) -> None:
         """Begin a new span if the role has changed; forget those that ended an hour ago."""
-        role = self._role_at(now_ms)
+        role = self._present_role()
         if not self.roles or self.roles[-1].role != role:
             self.roles.append(RoleSpan(now_ms, role, self.term))
         while len(self.roles) > 1 and self.roles[1].begin_ms < now_ms - KEPT_MS:
@@ -123,13 +127,15 @@ class Broker:
         """The newest Raft term that this broker has reported; 0 without a group."""
         return self.info.term
 
-    def _role_at(self, now_ms: int) -> str:
+    def _present_role(self) -> str:
         if self.process in {"paused", "ended"}:
             return DOWN
         if self.refuses:
             return REFUSING
-        if self.problem or now_ms - self.responded_ms > _SILENT_MS:
-            return DOWN if self.responded_ms or self.problem else UNKNOWN
+        if not self.responded_ms:
+            return DOWN if self.problem else UNKNOWN
+        if self.is_unreachable or self.silent_polls > _SILENT_POLLS:
+            return DOWN
         if self.in_group:
             return self.listed_role
         return "slave" if self.broker_id else MASTER

@@ -5,11 +5,12 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
+from subprocess import Popen
 
 from playwright.sync_api import Locator, Page, expect
 
 from ledgermq.local import Cluster, on_free_ports
-from tests.support.browser import browser_page, running_dashboard
+from tests.support.browser import browser_page, dashboard_process
 from tests.support.toxiproxy import path_with_toxiproxy, toxiproxy
 
 NODES = ("n0", "n1", "n2")
@@ -19,6 +20,7 @@ NODES = ("n0", "n1", "n2")
 class RaftPage:
     page: Page
     cluster: Cluster
+    dashboard: Popen[str] | None = None
 
     def node(self, name: str) -> Locator:
         return self.page.get_by_role("group", name=name, exact=True)
@@ -61,19 +63,21 @@ class RaftPage:
 
 
 @contextmanager
-def raft_page(folder: Path, *, is_proxied: bool = True) -> Iterator[RaftPage]:
+def raft_page(
+    folder: Path, deployment: str = "dledger", *, is_proxied: bool = True
+) -> Iterator[RaftPage]:
     """Start a cluster, its dashboard and a browser, whose console stays clean."""
-    settings, problems = on_free_ports(folder / "cluster"), list[str]()
+    settings, problems = on_free_ports(folder / "cluster", deployment), list[str]()
     settings = replace(settings, toxiproxy=toxiproxy() if is_proxied else None)
     cluster = Cluster(settings)
     try:
         cluster.start()
         with (
-            running_dashboard(cluster, folder, PATH=path_with_toxiproxy(folder)) as url,
+            dashboard_process(cluster, folder, PATH=path_with_toxiproxy(folder)) as (url, process),
             browser_page(problems) as page,
         ):
             page.goto(f"{url}/raft")
-            yield RaftPage(page, cluster)
+            yield RaftPage(page, cluster, process)
     finally:
         cluster.close()
         # Only the stored settings know a toxiproxy that the dashboard has added.

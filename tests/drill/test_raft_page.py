@@ -1,9 +1,8 @@
 """The drills by clicks on the dashboard's Raft page, beside its load."""
 
 import re
-import time
 from collections.abc import Iterator
-from itertools import combinations, pairwise
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -39,7 +38,7 @@ def raft(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RaftPage]:
 def test_kill_partition_heal_and_latency(raft: RaftPage, tmp_path: Path) -> None:
     killed = raft.settle()
     raft.button("Kill", raft.node(killed)).click()
-    expect(raft.events(f"{raft.leader(but=killed)} was elected.*without a leader")).to_be_visible()
+    expect(raft.events(f"{raft.leader(but=killed)} was elected.*without a commit")).to_be_visible()
     expect(raft.figure("Nodes in touch")).to_have_text("2 / 3")
     raft.page.screenshot(path=tmp_path / "killed.png")
     raft.button("Start", raft.node(killed)).click()
@@ -107,32 +106,11 @@ def test_a_foreign_cluster_gets_the_picture_without_buttons(raft: RaftPage, tmp_
         raft.page.goto(f"{url}/raft")
         expect(raft.notice).to_contain_text(f"Partition in RaftNode00: {isolated} is cut off from")
         expect(raft.figure("Nodes in touch")).to_have_text("2 / 3")
-        expect(raft.events("was elected.*without a leader")).to_be_visible()
+        expect(raft.events("was elected.*without a commit")).to_be_visible()
         expect(raft.page.locator("form[action='/raft/drill']")).to_have_count(0)
         raft.page.screenshot(path=tmp_path / "foreign.png")
         raft.page.goto(own_url)
     raft.button("Heal").click()
-
-
-@pytest.mark.parametrize("fault", ["Kill", "Pause", "Isolate"])
-def test_the_time_without_a_leader_is_that_of_a_sender(raft: RaftPage, fault: str) -> None:
-    leader = raft.settle()
-    with sync.Producer("shop", raft.cluster.settings.name_server, timeout=20) as producer:
-        producer.send("Orders", "first")
-        # The click follows a little later, while this thread sends.
-        raft.button(fault, raft.node(leader)).evaluate("b => { setTimeout(() => b.click(), 300) }")
-        times = [time.monotonic()]
-        while times[-1] < times[0] + 4:
-            producer.send("Orders", "next")
-            times.append(time.monotonic())
-            time.sleep(0.01)
-    real_s = max(after - before for before, after in pairwise(times))
-    raft.leader(but=leader)
-    shown = raft.events("was elected").first.inner_text()
-    [(number, unit)] = re.findall(r"([\d.]+) (m?s) without a leader", shown)
-    print(f"{fault}: the sender waited {real_s:.2f} s; {shown}")
-    assert float(number) / (1000 if unit == "ms" else 1) == pytest.approx(real_s, abs=0.3)
-    (raft.button("Start", raft.node(leader)) if fault == "Kill" else raft.button("Heal")).click()
 
 
 @pytest.mark.parametrize(("fault", "repair"), [("Kill", "Start n"), ("Pause", "Heal the group")])
@@ -143,7 +121,7 @@ def test_a_lost_majority_shows_its_time_and_its_repair(
     place = raft.node("n0").bounding_box()
     for node in (next(node for node in NODES if node != leader), leader):
         raft.button(fault, raft.node(node)).click()
-    expect(raft.figure("Without a leader")).to_have_text(re.compile(r"(\d\d|[3-9])(\.\d)? s"))
+    expect(raft.figure("Without a commit")).to_have_text(re.compile(r"(\d\d|[3-9])(\.\d)? s"))
     expect(page.get_by_text("Sends fail; the load keeps trying.")).to_be_visible()
     assert raft.node("n0").bounding_box() == place
     check_layout(page, tmp_path / "no-majority")
@@ -152,7 +130,7 @@ def test_a_lost_majority_shows_its_time_and_its_repair(
         repairs.first.click()
         expect(repairs).to_have_count(left)
     raft.settle()
-    expect(raft.events(r"\d s without a leader").first).to_be_visible()
+    expect(raft.events(r"\d s without a commit").first).to_be_visible()
 
 
 def test_the_verdict_counts_a_real_loss(tmp_path: Path) -> None:

@@ -81,6 +81,15 @@ def running_dashboard(
     cluster: Cluster, folder: Path, *options: str, **variables: str
 ) -> Iterator[str]:
     """Run `ledgermq dashboard` for a local cluster, and yield the address that it prints."""
+    with dashboard_process(cluster, folder, *options, **variables) as (url, _):
+        yield url
+
+
+@contextmanager
+def dashboard_process(
+    cluster: Cluster, folder: Path, *options: str, **variables: str
+) -> Iterator[tuple[str, subprocess.Popen[str]]]:
+    """Like `running_dashboard`, with the process."""
     env = os.environ | {
         "STORE_ROOT": str(cluster.settings.folder),
         "ROCKETMQ_LOG_HOME": str(folder),
@@ -93,7 +102,7 @@ def running_dashboard(
     ) as process:
         try:
             [found] = re.findall(r"http://[^\s/]+", read_line(process, "http://"))
-            yield found
+            yield found, process
         finally:
             process.send_signal(signal.SIGINT)
         assert process.wait(30) == 0

@@ -1,7 +1,6 @@
 """The Raft groups live: who leads, who hears whom, how far each node is, and what has happened."""
 
 from collections.abc import Sequence
-from itertools import pairwise
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.status import ArchiveStatus
@@ -34,7 +33,7 @@ from ledgermq.remoting.bodies.route import SLOW, presence
 from .cluster import TONES, role_badge
 from .drill import drill_buttons, drill_toolbar, repair_buttons
 from .notices import partition
-from .raft_picture import picture
+from .raft_picture import outage_length, picture
 
 # The time line grows with what is known.
 _SHORTEST_MS = 60_000
@@ -58,7 +57,7 @@ async def raft(ask: Ask) -> Page:
 
 def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
     t, story = ask.t, ask.watch.stories[name]
-    leader = leader_of(brokers)
+    leader = None if story.outage else leader_of(brokers)
     voters = voters_of(brokers)
     running = voters & {broker.node for broker in brokers if broker.role != DOWN}
     together = max((_heard_by(story, node) & running for node in running), key=len, default=set())
@@ -123,15 +122,15 @@ def _toxiproxy(ask: Ask) -> str:
 def _last_election(ask: Ask, story: Story) -> Figure:
     t = ask.t
     if outage := story.outage:
-        time = "≥ " * (not outage.is_exact) + seconds(wall_ms() - outage.begin_ms)
-        return Figure(
-            t("no_leader_for"), time, t("since", time=time_of_day(outage.begin_ms)), "bad"
-        )
-    if not (found := story.elections()):
+        label = t("no_commit_for" if outage.has_load else "no_leader_for")
+        if (begin_ms := outage.begin_ms) is None:
+            return Figure(label, t("state_unknown"), t("begin_unknown"), "bad")
+        since = t("since", time=time_of_day(begin_ms))
+        return Figure(label, seconds(wall_ms() - begin_ms), since, "bad")
+    if not (found := [one for one in story.outages.recoveries() if one.is_election]):
         return Figure(t("last_election"), None, t("no_elections"))
-    at_ms, _, _, without_ms = found[0]
-    note = t("gap_unknown") if without_ms is None else t("without_leader", time=seconds(without_ms))
-    return Figure(t("last_election"), time_of_day(at_ms), note)
+    note = outage_length(ask, found[0]) or t("gap_unknown")
+    return Figure(t("last_election"), time_of_day(found[0].at_ms), note)
 
 
 def _archive(ask: Ask, archive: ArchiveStatus) -> list[Figure]:
@@ -191,7 +190,7 @@ def _timeline(ask: Ask, brokers: Sequence[Broker]) -> Timeline:
     begin_ms = min(max(first_ms, now_ms - SHOWN_MS), now_ms - _SHORTEST_MS)
     lanes = {}
     for broker in brokers:
-        ends = [after.begin_ms for _, after in pairwise(broker.roles)] + [now_ms]
+        ends = [*(span.begin_ms for span in broker.roles), now_ms][1:]
         lanes[broker.node] = [
             Span(
                 max(span.begin_ms, begin_ms),

@@ -3,12 +3,12 @@
 import math
 from collections.abc import Mapping, Sequence
 
-from ledgermq.client.admin.elections import Election
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.dashboard import links
 from ledgermq.dashboard.formats import seconds, time_of_day
 from ledgermq.dashboard.history import DOWN, LEADER, Broker
 from ledgermq.dashboard.log_ends import shown_indexes, term_at
+from ledgermq.dashboard.outages import Recovery
 from ledgermq.dashboard.routes import Ask
 from ledgermq.dashboard.story import KEPT_EVENTS, Event, Story
 from ledgermq.dashboard.view import (
@@ -110,14 +110,24 @@ def _entries(log: BrokerStatus, indexes: Sequence[int | None]) -> list[Entry | N
 
 def _sentences(ask: Ask, story: Story) -> list[Sentence]:
     """Return the last events, the newest first."""
-    events = sorted([*story.events, *map(_elected, story.elections())], key=lambda e: e.at_ms)
+    recoveries = (_recovered(ask, recovery) for recovery in story.outages.recoveries())
+    events = sorted([*story.events, *recoveries], key=lambda e: e.at_ms)
     return [
         Sentence(time_of_day(at_ms), ask.t(f"event_{name}", **values), _TONES.get(name, "plain"))
         for at_ms, name, values in reversed(events[-KEPT_EVENTS:])
     ]
 
 
-def _elected(election: Election) -> Event:
-    at_ms, node, term, without_ms = election
-    name = "elected" if without_ms is None else "elected_after"
-    return Event(at_ms, name, {"node": node, "term": term, "time": seconds(without_ms or 0)})
+def _recovered(ask: Ask, recovery: Recovery) -> Event:
+    outage = outage_length(ask, recovery)
+    name = "leads_again" if not recovery.is_election else "elected_after" if outage else "elected"
+    values = {"node": recovery.leader, "term": recovery.term, "outage": outage}
+    return Event(recovery.at_ms, name, values)
+
+
+def outage_length(ask: Ask, recovery: Recovery) -> str:
+    """Return how long the outage has lasted, and what was measured; "" if that is unknown."""
+    if recovery.length_ms is None:
+        return ""
+    name = "without_commit" if recovery.outage.has_load else "without_leader"
+    return ask.t(name, time=seconds(recovery.length_ms))

@@ -27,7 +27,8 @@ def test_roles_over_time() -> None:
     broker.record(info("n0", "FOLLOWER", 1), 1500)
     broker.record(info("n0", "LEADER", 2), 2000)
     broker.look(3000)
-    broker.look(3600)  # silent for more than 1.5 s
+    broker.silent_polls = 4
+    broker.look(3600)
     broker.record(info("n0", "FOLLOWER", 3), 4000)
     assert [tuple(span) for span in broker.roles] == [
         (1000, "follower", 1),
@@ -35,7 +36,7 @@ def test_roles_over_time() -> None:
         (3600, "down", 2),
         (4000, "follower", 3),
     ]
-    broker.problem = "connection refused"
+    broker.is_unreachable = True
     broker.look(4100)
     assert broker.role == "down"
     broker.look(4101 + KEPT_MS)
@@ -63,7 +64,7 @@ def test_members_are_those_of_the_leader(
     other.look(1001)
     assert (other.role, voters_of([leader, other])) == (role, voters)
     assert not has_left(other, [leader, other], 1001)
-    other.problem = "connection refused"
+    other.is_unreachable = True
     other.look(1002)
     assert has_left(other, [leader, other], 1002) == leaves
 
@@ -71,7 +72,7 @@ def test_members_are_those_of_the_leader(
 def test_a_node_that_has_moved_is_not_missed_at_its_old_address() -> None:
     old, new = node("n0", 1), node("n0", 2)
     old.record(info("n0", "FOLLOWER", 1), 1000)
-    old.problem = "connection refused"
+    old.is_unreachable = True
     old.look(2000)
     assert not has_left(old, [old], 2000)
     new.record(info("n0", "FOLLOWER", 1), 2000)
@@ -100,7 +101,7 @@ def test_standalone_brokers_are_masters_and_slaves() -> None:
 def test_a_silent_leader_is_not_known_to_have_ended(other, is_unreachable, is_slow) -> None:
     leader, follower = node("n0", 1), node("n1", 2)
     leader.record(info("n0", "LEADER", 2), 1000)
-    leader.is_unreachable = is_unreachable
+    leader.is_unreachable, leader.silent_polls = is_unreachable, 4
     leader.look(3000)
     follower.record(info("n1", *other), 3000)
     assert has_slow_leader([leader, follower]) == is_slow

@@ -30,7 +30,7 @@ TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 MADE_LATER = {"config/*.json"}
 # Fields of requests and routes, and subcommands of mqadmin, that look like keys.
 WIRE_NAMES = {"brokerOffset", "storeHost", "brokerStatus", "brokerConsumeStats"}
-WIRE_NAMES |= {route.HEARD, route.REACHED_AT, route.TERMS, route.LEADERS}
+WIRE_NAMES |= {route.HEARD, route.REACHED_AT, route.TERMS, route.LEADERS, route.PERIODS}
 WIRE_NAMES |= {route.DROPPED_ENTRIES, route.DROPS}
 
 

@@ -1,11 +1,11 @@
-"""The status keys about a node's recent past, and the time without a leader that they give."""
+"""The status keys about a node's recent past, and the outages that they give."""
 
 from pathlib import Path
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.group.recent import recent_state
-from ledgermq.client.admin.elections import Elections
 from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.dashboard.outages import Outages
 from tests.support import until
 from tests.support.brokers import Brokers
 
@@ -31,10 +31,10 @@ async def test_status_has_peers_terms_and_leaders(tmp_path: Path) -> None:
         real_ms = mono_ms() - begin_ms
         status = BrokerStatus(second.replica.node_state())
         assert status.terms == {old_term: 0, status.term: second.log.core.term_first_index}
-        elections = Elections()
+        outages = Outages()
         for app in group.apps.values():
-            elections.add(BrokerStatus(app.replica.node_state()), mono_ms())
-        newest = elections.all()[0]
-        assert (newest.node, newest.term) == (status.node, status.term)
-        assert newest.without_ms is not None
-        assert newest.without_ms <= real_ms + 300
+            outages.add(BrokerStatus(app.replica.node_state()), mono_ms(), mono_ms())
+        newest = outages.recoveries()[0]
+        assert (newest.leader, newest.term) == (status.node, status.term)
+        assert newest.length_ms is not None
+        assert newest.length_ms <= real_ms + 300

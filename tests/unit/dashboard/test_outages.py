@@ -1,0 +1,65 @@
+"""The length of an outage, from the periods that several nodes report."""
+
+import pytest
+
+from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.dashboard.outages import Outage, Outages
+
+# n1 has led term 4 for 1 s, and has seen the last commit of n0 1.5 s before that.
+NEW = "n1:4:1:60:1000:0:0"
+NEW_LEADER = "n1", 4, f"n0:3:0:50:9000:2500:2500 {NEW}"
+
+
+def status(node: str, term: int, periods: str, terms: str = "3:0 4:51") -> BrokerStatus:
+    keys = {"SelfId": node, "Term": term, "Periods": periods, "Terms": terms, "DroppedEntries": 0}
+    return BrokerStatus({f"dLeger{key}": str(value) for key, value in keys.items()})
+
+
+@pytest.mark.parametrize(
+    ("statuses", "length_ms"),
+    [
+        pytest.param([status(*NEW_LEADER)], 1500, id="the new leader alone"),
+        pytest.param(
+            [status(*NEW_LEADER), status("n2", 4, "n0:3:0:55:9000:1200:1200")],
+            200,
+            id="the new leader was cut off earlier",
+        ),
+        pytest.param(
+            [
+                status(*NEW_LEADER),
+                status("n2", 4, "n0:3:0:9:9000:8000:8000 n0:3:1:51:1300:1290:1290"),
+            ],
+            1500,
+            id="a resumed follower reads old frames",
+        ),
+        pytest.param(
+            [status(*NEW_LEADER), status("n0", 3, "n0:3:0:50:9000:4000:4000")],
+            3000,
+            id="the old leader has lost its majority earlier",
+        ),
+        pytest.param([status("n1", 4, NEW)], None, id="after a restart"),
+        pytest.param(
+            [status("n1", 4, f"n0:2:0:4:9000:8000:8000 {NEW}", "2:0 3:5 4:9")],
+            None,
+            id="no node knows the leader in between",
+        ),
+    ],
+)
+def test_the_length_of_an_outage(statuses: list[BrokerStatus], length_ms: int | None) -> None:
+    outages = Outages()
+    for one in statuses:
+        outages.add(one, 10_000, 10_000)
+    newest = outages.recoveries()[0]
+    assert (newest.at_ms, newest.leader, newest.length_ms) == (9000, "n1", length_ms)
+
+
+def test_only_the_reports_of_nodes_show_an_outage() -> None:
+    outages = Outages()
+    outages.add(status("n0", 3, "n0:3:0:50:9000:0:0"), 10_000, 10_000)
+    # The dashboard stalls for 6 s, with a request under way.
+    outages.add(status("n0", 3, "n0:3:0:55:9500:0:0"), 10_500, 16_500)
+    assert outages.present(is_silent=False) is None
+    outages.add(status("n0", 3, "n0:3:0:99:16000:0:0"), 17_000, 17_000)
+    assert (outages.present(is_silent=False), len(outages.recoveries())) == (None, 1)
+    outages.add(status("n0", 3, "n0:3:0:99:18000:2000:2000"), 19_000, 19_000)
+    assert outages.present(is_silent=False) == Outage(17_000, has_load=True)
