@@ -19,7 +19,10 @@ from ledgermq.remoting.names import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 
 _WAITING_TOPICS: Final = frozenset({HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC})
 # Properties that differ between two attempts to send a delayed message: times, place, queue.
-_ATTEMPT_PROPERTIES: Final = frozenset({HELD_UNTIL, TIMER_OUT, PropertyName.REAL_QID})
+# A master also replaces a checksum that the sender has forwarded.
+_ATTEMPT_PROPERTIES: Final = frozenset(
+    {HELD_UNTIL, TIMER_OUT, PropertyName.REAL_QID, PropertyName.CRC32}
+)
 _COMPRESSION: Final = int(SysFlag.COMPRESSED | SysFlag.COMPRESSION_MASK)
 # gRPC clients set this property again in each attempt.
 _GRPC_BORN_TIME: Final = "BORN_TIMESTAMP"

@@ -19,6 +19,7 @@ from ledgermq.base.override import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
+from ledgermq.broker.log.record_checksum import is_damaged
 from ledgermq.broker.log.stored_message import MAX_BODY_AT, body_span
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.queue_batches import QueueBatch, QueueKey, read_record_batches
@@ -131,6 +132,8 @@ class StandaloneDispatcher(Dispatched):
         self._target = self._log.end_pos
         while self.applied < self._target:
             data = await loop.run_in_executor(self._threads, self._log.read_records, self.applied)
+            if is_whole:
+                self._report_damage(data)
             self._apply(data, {})
             if self.units - written > _WAITING_UNITS:
                 written = self.units
@@ -141,6 +144,13 @@ class StandaloneDispatcher(Dispatched):
                 done, size = self.applied - start, self._target - start
                 log.info("building queues from the log: %d of %d bytes", done, size)
         self.serving = True
+
+    def _report_damage(self, data: bytes) -> None:
+        """A record with a wrong topic or tag may never be read, so no read would report it."""
+        for at, size in scan.walk(data, self.applied):
+            if is_damaged(data[at : at + size]):
+                damage = self._log.damaged(self.applied + at, scan.CHANGED)
+                log.error("a message cannot be read: %s", damage)
 
     # --- following ----------------------------------------------------------------------------
 

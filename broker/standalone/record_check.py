@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from ledgermq.base.checksum import crc32
 from ledgermq.base.override import override
 from ledgermq.broker.log.record_check import RecordCheck
+from ledgermq.broker.log.record_checksum import is_damaged
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.message.record import MAGIC_V1, RecordError, peek_record
@@ -53,6 +54,7 @@ def count_usual_records(
             and record.startswith(topic, body_end + 1)
             and record[body_end] == len(topic)
             and not flag & _HOSTS_V6
+            and not is_damaged(record)
         ):
             break
         count, at = count + 1, at + size
@@ -60,7 +62,7 @@ def count_usual_records(
 
 
 class StandaloneCheck(RecordCheck):
-    """Checks magic, position, queue, queue offset, and the CRC of the body.
+    """Checks magic, position, queue, queue offset, the CRC of the body, and the record's own.
 
     Its limit is the byte after the last visible record.
     """
@@ -74,4 +76,5 @@ class StandaloneCheck(RecordCheck):
             peek = peek_record(record, check_crc=True)
         except RecordError:
             return False
-        return self._matches(peek, unit, offset) and unit.physical_offset + unit.size <= self.limit
+        is_visible = unit.physical_offset + unit.size <= self.limit
+        return self._matches(peek, unit, offset) and is_visible and not is_damaged(record)

@@ -11,6 +11,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
+from ledgermq.broker.log.record_checksum import is_damaged
 from ledgermq.broker.log.record_head import MAGICS, START, size_of
 from ledgermq.remoting.message.record import (
     MAGIC_BLANK,
@@ -24,6 +25,7 @@ from ledgermq.remoting.message.record import (
 BLANK_BYTES: Final = 8
 # Size of one read when the log is scanned.
 CHUNK_BYTES: Final = 1 << 20
+CHANGED: Final = "its topic, its properties or its header do not match its checksum"
 # The smallest unit that a disk writes whole.
 _SECTOR_BYTES = 512
 _BLANK = struct.Struct(">II")
@@ -82,7 +84,7 @@ def check(data: Buffer, pos: int, left: int) -> RecordPeek:
         left: bytes from `pos` to the end of the file.
 
     Raises:
-        RecordError: there is no record, another one, or its body has changed.
+        RecordError: there is no record, another one, or it has changed.
     """
     if not size_of(data):
         raise RecordError("no record begins there")
@@ -93,14 +95,16 @@ def check(data: Buffer, pos: int, left: int) -> RecordPeek:
         raise RecordError(f"a size of {peek.size} with {left} bytes left in the file")
     if not peek.topic or b"\0" in peek.topic:
         raise RecordError(f"its topic {peek.topic!r} is not valid")
+    if is_damaged(bytes(data[: peek.size])):
+        raise RecordError(CHANGED)
     return peek
 
 
 def lost_sector(properties: bytes, end: int) -> bool:
     """Whether a sector of the properties, which end at byte `end` of their file, is all zeros.
 
-    A record's CRC covers the body only. A loss of power can lose the last sector of a record that
-    was not synced, and no other check would notice.
+    A loss of power can lose the last sector of a record that was not synced. The checksum of the
+    properties is there too, so no other check would notice.
     """
     if b"\0" not in properties:
         return False

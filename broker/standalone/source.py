@@ -9,6 +9,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
+from ledgermq.broker.log.record_checksum import is_damaged
 from ledgermq.broker.log.record_head import HEAD_BYTES, size_of
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.queue_table import ConsumeQueues
@@ -132,4 +133,4 @@ class StandaloneSource(RecordSource):
         # The bytes of a message may look like a record, so its queue must have a unit for it.
         units = await queue.read_later(peek.queue_offset, 1)
         is_it = units and units[0].physical_offset == physical_offset and units[0].size == size
-        return record if is_it else None
+        return record if is_it and not is_damaged(record) else None

@@ -14,7 +14,7 @@ from ._checksum cimport crc32
 from ._entry cimport (
     ENTRY_HEADER_BYTES, entry_index, entry_pos, entry_size, is_whole_entry, matches_body_crc,
 )
-from ._record cimport PHYSICAL_OFFSET_AT
+from ._record cimport PHYSICAL_OFFSET_AT, fails_checksum
 
 cdef enum:
     UNIT_BYTES = 20
@@ -170,6 +170,8 @@ def count_usual_records(
         if p == NULL or <int64_t>load64(p + PHYSICAL_OFFSET_AT) > end_pos - <int64_t>load32(p):
             break
         if load32(p + 8) != crc32(0, p + BODY_AT, load32(p + BODY_AT - 4)) & 0x7FFFFFFF:
+            break
+        if fails_checksum(p, load32(p)):
             break
         count += 1
         at += load32(p)

@@ -25,6 +25,9 @@ cdef enum:
     TRANSACTION_MASK = 0xC
     PREPARED = 0x4
     ROLLBACK = 0xC
+    # The property of broker/log/record_checksum.py, and its name with the separator.
+    CHECKSUM_BYTES = 34
+    CHECKSUM_NAME_BYTES = 9
 
 cdef struct Record:
     const uint8_t *topic
@@ -53,6 +56,15 @@ cdef Value last_value(Record *record, const char *name, uint32_t name_bytes, bin
 cdef uint32_t java_hash(
     const uint8_t *text, uint32_t size, uint32_t value, bint *is_ascii
 ) noexcept nogil
+
+# `sealed` in place, and `is_damaged`, of broker/log/record_checksum.py.
+cdef void seal(uint8_t *p, int64_t size) noexcept nogil
+cdef bint fails_checksum(const uint8_t *p, int64_t size) noexcept nogil
+
+
+cdef inline bint is_checksum(const uint8_t *p) noexcept nogil:
+    """Whether the name of a master's checksum is at `p`."""
+    return memcmp(p, b"__CRC32#\x01", CHECKSUM_NAME_BYTES) == 0
 
 
 cdef inline bint is_v4(const uint8_t *p, const Record *record) noexcept nogil:

@@ -1,12 +1,13 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twins of `encode_record` in `remoting/message/record.py`, of `encode_records` and
-`complete_records` in `broker/log/`, and the record parser of the other twins."""
+"""Twins of `encode_record` in `remoting/message/record.py`, of `encode_records`,
+`complete_records`, `sealed` and `is_damaged` in `broker/log/`, and the record parser of the other twins."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memchr, memcmp, memcpy
 
 from ._bytes cimport (
     int32_t, int64_t, load16, load32, load64, store16, store32, store64, uint8_t, uint32_t,
+    uint64_t,
 )
 from ._checksum cimport crc32
 
@@ -21,6 +22,9 @@ cdef enum:
     STORE_HOST_V6 = 0x20
     MAX_TOPIC_V1_BYTES = 0x7F
     MAX_BYTES = 0x7FFF
+    # The two parts of a checksum's value.
+    PLACE_DIGITS = 16
+    CRC_DIGITS = 8
 
 # Set by `twin_in`.
 too_long = out_of_range = None
@@ -88,6 +92,59 @@ cdef uint32_t java_hash(
             is_ascii[0] = False
         value = 31 * value + text[n]
     return value
+
+
+cdef inline uint8_t *_put_hex(uint8_t *q, uint32_t value) noexcept nogil:
+    """Write 8 digits: spread the nibbles to bytes, and move those from 10 on to the letters."""
+    cdef uint64_t n = value
+    n = (n | n << 16) & 0x0000FFFF0000FFFFULL
+    n = (n | n << 8) & 0x00FF00FF00FF00FFULL
+    n = (n | n << 4) & 0x0F0F0F0F0F0F0F0FULL
+    n += 0x3030303030303030ULL + 39 * ((n + 0x0606060606060606ULL) >> 4 & 0x0101010101010101ULL)
+    return store64(q, n)
+
+
+cdef inline bint _put_value(const uint8_t *p, int64_t size, uint8_t *q) noexcept nogil:
+    """Write the right value of a record's checksum; return False if it does not end with one."""
+    cdef int64_t at = size - CHECKSUM_BYTES, born_extra, body_at, body_end
+    cdef uint64_t place
+    if at <= BODY_AT or not is_checksum(p + at):
+        return False
+    born_extra = 12 if load32(p + 36) & BORN_HOST_V6 else 0
+    body_at = BODY_AT + born_extra + (12 if load32(p + 36) & STORE_HOST_V6 else 0)
+    body_end = body_at + load32(p + body_at - 4)
+    if body_end >= at:
+        return False
+    place = load64(p + PHYSICAL_OFFSET_AT) << 16 | load16(p + STORE_HOST_AT + born_extra - 2)
+    q = _put_hex(_put_hex(q, <uint32_t>(place >> 32)), <uint32_t>place)
+    _put_hex(q, crc32(crc32(0, p, body_at), p + body_end, at - body_end))
+    return True
+
+
+cdef void seal(uint8_t *p, int64_t size) noexcept nogil:
+    if _put_value(p, size, p + size - CHECKSUM_BYTES + CHECKSUM_NAME_BYTES):
+        p[size - 1] = 2
+
+
+cdef bint fails_checksum(const uint8_t *p, int64_t size) noexcept nogil:
+    cdef uint8_t right[PLACE_DIGITS + CRC_DIGITS]
+    cdef const uint8_t *stored = p + size - CHECKSUM_BYTES + CHECKSUM_NAME_BYTES
+    return (
+        _put_value(p, size, right)
+        and memcmp(stored, right, PLACE_DIGITS) == 0
+        and memcmp(stored + PLACE_DIGITS, right + PLACE_DIGITS, CRC_DIGITS) != 0
+    )
+
+
+def sealed(bytes record not None):
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(record)
+    cdef bytes made = PyBytes_FromStringAndSize(PyBytes_AS_STRING(record), size)
+    seal(<uint8_t *>PyBytes_AS_STRING(made), size)
+    return made
+
+
+def is_damaged(bytes record not None):
+    return fails_checksum(<const uint8_t *>PyBytes_AS_STRING(record), PyBytes_GET_SIZE(record))
 
 
 def encode_record(

@@ -83,6 +83,7 @@ class PropertyName:
     DLQ_ORIGIN_MESSAGE_ID: Final = "DLQ_ORIGIN_MESSAGE_ID"
     DLQ_ERROR: Final = "__DLQ_ERROR"
     EXPIRIES: Final = "__EXPIRIES"
+    CRC32: Final = "__CRC32#"
 
 
 def encode_properties(properties: Mapping[str, str]) -> str:

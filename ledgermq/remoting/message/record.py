@@ -320,6 +320,7 @@ def _message(
     unpack: bool = True,
 ) -> MessageExt:
     properties = decode_properties(properties_text)
+    properties.pop(PropertyName.CRC32, None)  # a master's checksum, which is no part of the message
     by_offset = host_offset_msg_id(store_host, physical_offset)
     value = properties.get
     body, unpack_error = unpack_body(stored_body, sys_flag) if unpack else (stored_body, "")

@@ -1,5 +1,6 @@
 """Each encoder stores the same records and sends the same responses as the handlers."""
 
+import re
 from collections import Counter
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -110,7 +111,9 @@ async def outcome(served: Served, client: Client) -> tuple[Any, ...]:
         assert m.queue_offset == int(offset) + n
         # From the physical offset to the store time, and what follows it.
         time_at = 68 if m.sys_flag & 0x10 else 56
-        stored.append((record[:20], record[36:time_at], record[time_at + 8 :]))
+        # A master's checksum names the place.
+        rest = re.sub(rb"(__CRC32#\x01)[0-9a-f]{24}\x02$", rb"\1", record[time_at + 8 :])
+        stored.append((record[:20], record[36:time_at], rest))
     text = b"".join(client.received)[8:].replace(ids.encode(), b"")
     return text.replace(f'"queueOffset":"{offset}"'.encode(), b""), stored
 
