@@ -15,7 +15,6 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
 from ledgermq.remoting.headers.query import (
     QueryConsumeQueueRequest,
-    QueryMessageRequest,
     ViewMessageRequest,
 )
 from ledgermq.remoting.headers.send import RecallMessageRequest
@@ -24,14 +23,13 @@ from ledgermq.remoting.message import MessageExt, decode_records, parse_offset_m
 from ledgermq.remoting.message.recall_handle import RecallHandle
 from ledgermq.remoting.names import TOOLS_GROUP
 
-from .session import Session, readable_address
+from .key_queries import query_key
+from .session import Session
 from .session_reads import (
     ReadRange,
     read_messages,
     readable_queues,
 )
-
-_EVER_MS = (1 << 63) - 1
 
 
 async def by_key(
@@ -44,25 +42,16 @@ async def by_key(
     begin_ms: int | None = None,
     end_ms: int | None = None,
 ) -> list[MessageExt]:
-    """Return the messages with a key, or with a sender's id if `unique`; the oldest first."""
-    header = QueryMessageRequest(
-        topic=topic,
-        key=key,
-        max_num=count,
-        begin_timestamp=begin_ms or 0,
-        end_timestamp=end_ms or _EVER_MS,
-        unique_key_query=unique,
+    """Return the newest messages with a key, or with a sender's id if `unique`; the oldest first.
+
+    Raises:
+        AdminError: a broker group could not be searched; `query_key` returns the others' messages.
+    """
+    result = await query_key(
+        session, topic, key, count, unique=unique, begin_ms=begin_ms, end_ms=end_ms
     )
-    found = []
-    for broker in (await session.route(topic)).broker_datas:
-        if address := readable_address(broker):
-            response = await session.call_broker(
-                address, RequestCode.QUERY_MESSAGE, header, accept={ResponseCode.QUERY_NOT_FOUND}
-            )
-            for message in decode_records(response.body):
-                message.broker_name = broker.broker_name
-                found.append(message)
-    return sorted(found, key=lambda message: message.store_timestamp_ms)
+    result.check()
+    return result.messages
 
 
 async def record_at(session: Session, address: str, position: int) -> bytes:

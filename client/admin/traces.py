@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.names import TRACE_TOPIC
 
-from .messages import by_key
+from .key_queries import query_key
 from .session import Session, TopicMissingError
 
 
@@ -22,9 +22,9 @@ class Report(NamedTuple):
 
 
 async def reports(session: Session, msg_id: str) -> list[Report]:
-    """Return the reports about a message; clients send them if their tracing is enabled."""
+    """Return the available reports about a message; clients with tracing send them."""
     try:
-        found = await by_key(session, TRACE_TOPIC, msg_id, 64)
+        found = (await query_key(session, TRACE_TOPIC, msg_id, 64)).messages
     except TopicMissingError:
         return []
     return sorted(

@@ -6,12 +6,13 @@ from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from ledgermq.base.errors import StorageError
+from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.broker.key_index.key_index import KeyIndex
 from ledgermq.broker.requests.admin.query import find
 from ledgermq.remoting.headers.query import QueryMessageRequest
@@ -63,16 +64,21 @@ class Log:
     async def check(self, index: KeyIndex) -> bool:
         """Query every key and check the answers; returns whether all were complete."""
         reader = SimpleNamespace(read_queued_record=self.read)
+        view = SimpleNamespace(index=index, look_up=index.query_all, catch_up=AsyncMock())
         broker: Any = SimpleNamespace(
             config=BROKER,
-            engine=SimpleNamespace(index=index),
+            engine=SimpleNamespace(index=view, parcels=MagicMock()),
             reader=reader,
             has_expired=lambda _: False,
         )
         is_whole = True
         for (topic, key), offsets in RIGHT.items():
             ask = QueryMessageRequest(topic, key, 64, 0, 2**63 - 1)
-            _, records = await find(broker, ask)
+            try:
+                _, records, _ = await find(broker, ask)
+            except PeerError:
+                assert index.broken is not None
+                return False
             found = [m.physical_offset for m in decode_records(records)]
             assert found == [offset for offset in reversed(offsets) if offset in found]
             is_whole = is_whole and len(found) == len(offsets)

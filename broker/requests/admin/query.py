@@ -2,7 +2,8 @@
 
 from collections.abc import AsyncIterator
 
-from ledgermq.broker.key_index.index_view import IndexView
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.key_index.index_view import IS_BEHIND, IndexView
 from ledgermq.broker.key_index.key_index import Found
 from ledgermq.broker.key_index.record_keys import keys_of
 from ledgermq.broker.requests.context import RequestContext
@@ -11,7 +12,11 @@ from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.headers.query import QueryMessageRequest, QueryMessageResponse
+from ledgermq.remoting.headers.query import (
+    ANSWERED_ELSEWHERE,
+    QueryMessageRequest,
+    QueryMessageResponse,
+)
 from ledgermq.remoting.message import peek_record
 
 from .leader_host import with_leader_host
@@ -21,7 +26,6 @@ _UNIQUE_KEY_COUNT = 32
 # Clients refuse frames of more than 16 MiB.
 _MAX_ANSWER_BYTES = 15 << 20
 _NOT_FOUND = "can not find message, maybe time range not correct"
-_ANSWERED_ELSEWHERE = "the leader answers this query, once"
 
 
 @serves(RequestCode.QUERY_MESSAGE)
@@ -37,19 +41,25 @@ async def query_message(
     header = QueryMessageRequest.of(command)
     topics.refuse_internal(header.topic)
     query = connection, tuple(command.ext.values())
-    is_copy = query in broker.running_queries and connection.sends_copies
+    has_aliases = connection.sends_copies and command.language != "PYTHON"
+    is_copy = has_aliases and query in broker.running_queries
     if is_copy or not _answers(broker, connection, command):
-        return response(ResponseCode.QUERY_NOT_FOUND, _ANSWERED_ELSEWHERE)
+        return response(ResponseCode.QUERY_NOT_FOUND, ANSWERED_ELSEWHERE)
     broker.running_queries.add(query)
+    may_lag = not broker.node.ready
     try:
         await connection.limits.answers.wait(_MAX_ANSWER_BYTES)
-        found, records = await find(broker, header)
+        found, records, has_more = await find(broker, header)
     finally:
         broker.running_queries.discard(query)
     # As in upstream, the end of the index is 0 when it had no match.
     ends = (found.last_store_ms, found.last_offset) if found.offsets else (0, 0)
     answer = QueryMessageResponse(
-        index_last_update_timestamp=ends[0], index_last_update_phyoffset=ends[1]
+        index_last_update_timestamp=ends[0],
+        index_last_update_phyoffset=ends[1],
+        lmq_has_more=has_more,
+        lmq_may_lag=may_lag or None,
+        lmq_unindexed=broker.engine.index is None or None,
     )
     if not records:
         return response(ResponseCode.QUERY_NOT_FOUND, _NOT_FOUND, ext=answer.to_ext())
@@ -72,40 +82,50 @@ def _answers(broker: RequestContext, connection: Connection, command: RemotingCo
     return broker.node.leader_address is None
 
 
-async def find(broker: RequestContext, header: QueryMessageRequest) -> tuple[Found, bytes]:
-    """The index's result, and the records that match the query, in the order of the log."""
+async def find(broker: RequestContext, header: QueryMessageRequest) -> tuple[Found, bytes, bool]:
+    """The index's result, the matching records in the log's order, and whether there may be more.
+
+    Raises:
+        PeerError: the index is being built or repaired, unless it has the wanted message id.
+    """
     wanted = _UNIQUE_KEY_COUNT if header.unique_key_query else header.max_num
     count = min(wanted, broker.config.max_msgs_num_batch)
     index = broker.engine.index
     if index is None or count <= 0:
-        return Found([], 0, 0), b""
-    found = await index.query(
-        header.topic, header.key, count, header.begin_timestamp, header.end_timestamp
+        return Found([], 0, 0), b"", False
+    is_current = await index.catch_up()
+    [found] = await index.look_up(
+        [(header.topic, header.key)], count + 1, header.begin_timestamp, header.end_timestamp
     )
+    is_current = is_current and index.index.broken is None
     records: dict[bytes, None] = {}
-    room = _MAX_ANSWER_BYTES
-    async for record in _candidates(broker, index, header, found, count):
-        if not _matches(header, record) or broker.has_expired(record):
-            continue
-        room -= len(record)
-        if (room < 0 and records) or len(records) >= count:
-            break
-        records[record] = None
-    return found, b"".join(reversed(records))
+    room, has_more = _MAX_ANSWER_BYTES, len(found.offsets) > count
+    async for record in _candidates(broker, index, header, found, count + 1):
+        if record is None:
+            has_more = True
+        elif record not in records and _matches(header, record) and not broker.has_expired(record):
+            room -= len(record)
+            if (room < 0 and records) or len(records) >= count:
+                has_more = True
+                break
+            records[record] = None
+    if not (is_current or (header.unique_key_query and records)):
+        raise PeerError(ResponseCode.SYSTEM_BUSY, IS_BEHIND)
+    return found, b"".join(reversed(records)), has_more
 
 
 async def _candidates(
     broker: RequestContext, index: IndexView, header: QueryMessageRequest, found: Found, count: int
-) -> AsyncIterator[bytes]:
-    """Yield the local records with the key's hash, then the carried ones; the newest first."""
+) -> AsyncIterator[bytes | None]:
+    """Yield the local records with the key's hash, then what `with_key` does; the newest first."""
     for offset in dict.fromkeys(found.offsets):  # a record may contain the key twice
         if record := await broker.reader.read_queued_record(offset):
             yield record
     parcels = broker.engine.parcels
-    async for record in parcels.with_key(
+    async for carried in parcels.with_key(
         index, header.topic, header.key, count, header.begin_timestamp
     ):
-        yield record
+        yield carried
 
 
 def _matches(header: QueryMessageRequest, record: bytes) -> bool:

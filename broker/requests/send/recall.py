@@ -10,7 +10,6 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.delay_rules import RECALLS, TIMER_OUT, recall_key
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.broker.key_index.index_view import IS_BEHIND
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
@@ -119,8 +118,6 @@ async def _stored_copies(broker: RequestContext, handle: RecallHandle) -> dict[s
     index, copies = broker.engine.index, dict[str, OutgoingRecord]()
     if index is None:
         return copies
-    if not await index.catch_up():
-        raise PeerError(ResponseCode.SYSTEM_BUSY, IS_BEHIND)
     found = await index.query(WHEEL_TOPIC, handle.unique_key, _MAX_RECORDS, 0, _END_OF_TIME_MS)
     for offset in found.offsets:
         if record := await broker.reader.read_record(offset):

@@ -69,13 +69,17 @@ class Parcels(History):
 
     async def with_key(
         self, index: IndexView, topic: str, key: str, count: int, begin_ms: int
-    ) -> AsyncIterator[bytes]:
-        """Yield the carried records of a topic that may have a key, from up to `count` parcels."""
+    ) -> AsyncIterator[bytes | None]:
+        """Yield the carried records of a topic that may have a key, from up to `count` parcels.
+
+        None at the end means that there may be further parcels.
+        """
         if not self.catalog.is_used:
             return
         await self.catalog.scan()
         keys = [(PARCEL_TOPIC, key_of(key_hash(topic, key))), (PARCEL_TOPIC, ANY_KEY)]
-        parcels = {p for one in await index.query_all(keys, count, begin_ms) for p in one.offsets}
+        results = await index.look_up(keys, count, begin_ms, 1 << 62)
+        parcels = {pos for one in results for pos in one.offsets}
         found: list[Piece] = []
         for queue_id in list(self._dispatched.queues.by_topic.get(topic, ())) if parcels else ():
             found += (
@@ -90,6 +94,8 @@ class Parcels(History):
                 if text in record:
                     yield record
             await budget.pause()
+        if any(len(one.offsets) >= count for one in results):
+            yield None
 
     @override
     def below(self, topic: str, queue_id: int, local: ConsumeQueue) -> OldMessages | None:

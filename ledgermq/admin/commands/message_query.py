@@ -5,6 +5,7 @@ Columns and texts: the subcommands of the same names of RocketMQ 4.9.
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 
 import click
 import msgspec
@@ -24,7 +25,8 @@ from ledgermq.base.errors import PeerError
 from ledgermq.base.net.addresses import join_address
 from ledgermq.client.admin.connections import connected_consumers
 from ledgermq.client.admin.groups import groups_of, progress
-from ledgermq.client.admin.messages import by_key, by_offset_id, consume_directly, record_at
+from ledgermq.client.admin.key_queries import KeyResult, by_unique_id, query_key
+from ledgermq.client.admin.messages import by_offset_id, consume_directly, record_at
 from ledgermq.client.admin.session import Session, readable_address
 from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
@@ -36,6 +38,7 @@ from ledgermq.remoting.response_codes import ResponseCode
 
 from .message_read import body_text, messages_table
 
+_MAX_PORT = 65_535
 _TRACE_KINDS = {"Pub": "#ProducerGroup", "Sub": "#ConsumerGroup"}
 _FOUND = Columns(
     "%-50s %4s %40s", {"#Message ID": "msgId", "#QID": "queueId", "#Offset": "queueOffset"}
@@ -56,7 +59,7 @@ _CLIENT = click.option("-d", "--clientId", "client_id", help="The consumer for -
 
 @subcommand(
     "queryMsgById",
-    help_text="Show the message with an offset message id, the id that contains its broker.",
+    help_text="Show the message with the id that its producer got, or with an offset message id.",
     examples="""
         mqadmin queryMsgById -n 127.0.0.1:9876 -i 7F000001000078BF0000000000000120
         mqadmin queryMsgById -n 127.0.0.1:9876 -i ID -g stock -d CLIENT   let a consumer process it
@@ -65,9 +68,7 @@ _CLIENT = click.option("-d", "--clientId", "client_id", help="The consumer for -
     modifies=True,
 )
 @click.option("-i", "--msgId", "msg_ids", required=True, help="Message ids, joined by ','.")
-@click.option(
-    "-t", "--topic", expose_value=False, help="Of no effect: the id says where the message is."
-)
+@click.option("-t", "--topic", help="Look for a producer's id only in this topic.")
 @click.option("-u", "--unitName", expose_value=False, help="Of no effect.")
 @ROUTE_CLUSTER
 @_BODY_FORMAT
@@ -77,16 +78,17 @@ _CLIENT = click.option("-d", "--clientId", "client_id", help="The consumer for -
 async def query_msg_by_id(
     common: CommonOptions,
     msg_ids: str,
+    topic: str | None,
     group: str | None,
     client_id: str | None,
     resend: bool,
     charset: str,
 ) -> None:
-    """Read the record from the broker group of the node in the id."""
+    """Find each message, and show it, send it again, or give it to a consumer."""
     found = []
     async with common.session() as session:
         for msg_id in filter(None, map(str.strip, msg_ids.split(","))):
-            message = await _view(session, msg_id)
+            message = await _view(session, msg_id, topic)
             if group and client_id:
                 await _consume_directly(session, common, group, client_id, message)
                 continue
@@ -101,13 +103,24 @@ async def query_msg_by_id(
             await _show_messages(session, common, found, charset)
 
 
-async def _view(session: Session, msg_id: str) -> MessageExt:
-    try:
+async def _with_unique_id(session: Session, msg_id: str, topic: str | None) -> list[MessageExt]:
+    """Return at least one message with a producer's id, from one topic or from all."""
+    result = await by_unique_id(session, topic and topic.strip(), msg_id)
+    if not result.messages:
+        _report_gaps(result)
+        if topic:
+            raise _not_found(topic, msg_id)
+        raise AdminError(f"no message {msg_id} in any topic", "It may be deleted by now")
+    return result.messages
+
+
+async def _view(session: Session, msg_id: str, topic: str | None) -> MessageExt:
+    known = None
+    with suppress(PeerError):
         known = parse_offset_msg_id(msg_id)
-    except PeerError as e:
-        raise AdminError(
-            str(e.remark), "Use the id that sendMessage --json calls offsetMsgId"
-        ) from e
+    # A producer's id may be as long, but has a process id where this one has a port.
+    if known is None or not 0 <= known.port <= _MAX_PORT:
+        return (await _with_unique_id(session, msg_id, topic))[0]
     problem = AdminError(
         f"no registered broker group has the message {msg_id}",
         "It may be deleted by now, or its broker group may be down: mqadmin clusterList",
@@ -164,9 +177,7 @@ async def query_msg_by_unique_key(
 ) -> None:
     """Ask the brokers of the topic for the id."""
     async with common.session() as session:
-        found = await by_key(session, topic.strip(), msg_id.strip(), 32, unique=True)
-        if not found:
-            raise _not_found(topic, msg_id)
+        found = await _with_unique_id(session, msg_id.strip(), topic)
         if group and client_id:
             await _consume_directly(session, common, group, client_id, found[0])
             return
@@ -301,7 +312,7 @@ async def query_msg_by_key(
 ) -> None:
     """Ask the brokers of the topic."""
     async with common.session() as session:
-        found = await by_key(
+        found = await query_key(
             session,
             topic.strip(),
             key.strip(),
@@ -309,8 +320,20 @@ async def query_msg_by_key(
             begin_ms=timestamp(begin),
             end_ms=timestamp(end),
         )
-    rows = [(m.msg_id, m.queue_id, m.queue_offset) for m in found]
+    rows = [(m.msg_id, m.queue_id, m.queue_offset) for m in found.messages]
     output.show(_FOUND.table(rows), as_json=common.as_json)
+    _report_gaps(found)
+
+
+def _report_gaps(result: KeyResult) -> None:
+    """Warn of a limit, and fail if a broker group could not be searched."""
+    if result.limited:
+        output.warn(
+            f"the result is incomplete: {', '.join(sorted(set(result.limited)))} may have older"
+            " messages. Search before a time with --endTimestamp, or raise both --maxNum and the"
+            " brokers' maxMsgsNumBatch"
+        )
+    result.check()
 
 
 @subcommand(
@@ -346,10 +369,10 @@ async def query_msg_trace_by_id(
     """Find the clients' reports with the message's id in the trace topic."""
     msg_id = msg_id.strip()
     async with common.session() as session:
-        found = await by_key(
+        found = await query_key(
             session, topic.strip(), msg_id, count, begin_ms=timestamp(begin), end_ms=timestamp(end)
         )
-    rows = [_trace_row(report) for message in found for report in read_reports(message, msg_id)]
+    rows = [_trace_row(report) for m in found.messages for report in read_reports(m, msg_id)]
     for kind, title in _TRACE_KINDS.items():
         columns = Columns(
             "%-10s %-20s %-20s %-20s %-10s %-10s",
@@ -368,6 +391,7 @@ async def query_msg_trace_by_id(
             output.print_line("")
     if common.as_json:
         output.show(columns.table(rows), as_json=True)
+    _report_gaps(found)
 
 
 def _trace_row(report: Report) -> tuple[object, ...]:

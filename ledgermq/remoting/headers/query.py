@@ -4,6 +4,9 @@ import msgspec
 
 from .base import Header, Int32, Int64
 
+# The remark of a node that leaves a query by key to its leader.
+ANSWERED_ELSEWHERE = "the leader answers this query, once"
+
 
 class QueryMessageRequest(Header):
     """Code 12.
@@ -22,10 +25,19 @@ class QueryMessageRequest(Header):
 
 
 class QueryMessageResponse(Header):
-    """Reply of 12; the body holds records back to back."""
+    """Reply of 12; the body holds records back to back.
+
+    Attributes:
+        lmq_has_more: ledgermq; a limit has ended the search, so older records may match too.
+        lmq_may_lag: ledgermq; the node does not lead, so it may lack the newest records.
+        lmq_unindexed: ledgermq; the node keeps no key index.
+    """
 
     index_last_update_timestamp: Int64
     index_last_update_phyoffset: Int64
+    lmq_has_more: bool | None = None
+    lmq_may_lag: bool | None = None
+    lmq_unindexed: bool | None = None
 
 
 class ViewMessageRequest(Header):
