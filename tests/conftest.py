@@ -84,6 +84,14 @@ def patient_clients() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(autouse=True)
+def patient_pops(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, a pop's time for reading would shorten the batches that tests expect."""
+    if request.path.name != "test_cold_reads.py" and "integration" in request.path.parts:
+        for module in ("pop.search", "pull.pulls"):
+            monkeypatch.setattr(f"ledgermq.broker.requests.{module}.MAX_READ_MS", 60_000)
+
+
 @pytest.fixture(autouse=True, scope="session")
 def quick_examples() -> Iterator[None]:
     """In the quick profile, Hypothesis skips its search for constants: seconds for each worker."""

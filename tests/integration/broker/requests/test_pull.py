@@ -658,8 +658,7 @@ async def consumers(
             writer.transport.abort()
 
 
-async def test_unread_answers_have_a_total_limit(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("ledgermq.broker.requests.pull.pulls.MAX_READ_MS", 60_000)
+async def test_unread_answers_have_a_total_limit(tmp_path: Path) -> None:
     limit_bytes, body = 40 << 20, bytes(3 << 20)
     limits = {"max_transfer_bytes_in_memory": 5 * len(body), "max_unread_answer_bytes": limit_bytes}
     async with Brokers(tmp_path, **limits) as group:

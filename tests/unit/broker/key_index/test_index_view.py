@@ -164,9 +164,8 @@ async def test_query_stops_waiting_after_a_timeout(
     await until(lambda: view.position == feed.end)
     feed.is_stuck = True
     view.applied_to(feed.end + 1)
-    assert await found(view, "old") == [100]
     with pytest.raises(PeerError, match="behind the log"):
-        await found(view, "new")
+        await found(view, "old")
 
 
 async def test_unreadable_records_are_skipped_and_logged(

@@ -26,13 +26,16 @@ class FakeIndex:
     def __init__(self) -> None:
         self.offsets: list[int] = []
         self.asked: list[tuple[str, str, int, int, int]] = []
+        self.index = SimpleNamespace(broken=None)
 
-    async def query(
-        self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int
-    ) -> Found:
-        self.asked.append((topic, key, max_count, begin_ms, end_ms))
+    async def catch_up(self) -> bool:
+        return True
+
+    async def look_up(self, keys, max_count: int, begin_ms: int, end_ms: int) -> list[Found]:
+        [(topic, key)] = keys
+        self.asked.append((topic, key, max_count - 1, begin_ms, end_ms))
         await asyncio.sleep(0)
-        return Found(self.offsets, 1234, 5678)
+        return [Found(self.offsets, 1234, 5678)]
 
 
 class QueryBench(Bench):
@@ -66,7 +69,7 @@ async def found(bench: QueryBench, **ext: str) -> list[int]:
 async def test_leader_answers_the_same_queries_of_a_client_once(bench: QueryBench) -> None:
     bench.store(48)
     one, other = client("10.0.0.1:1"), client("10.0.0.2:2")
-    asking = [bench.call(12, ASK, connection=connection) for connection in (one, one, other)]
+    asking = [bench.call(12, ASK, connection=each, language="JAVA") for each in (one, one, other)]
     assert [reply.code for reply in await asyncio.gather(*asking)] == [0, 22, 0]
     assert (await bench.call(12, ASK, connection=one)).code == 0
     bench.node.leader_address = "10.0.0.1:30911"
@@ -79,7 +82,11 @@ async def test_answer_has_the_records_oldest_first(bench: QueryBench) -> None:
     reply = await bench.call(12, ASK)
     assert reply.code == 0
     assert reply.body == b"".join(bench.queues.records[n] for n in (48, 500, 900))
-    assert reply.ext == {"indexLastUpdateTimestamp": "1234", "indexLastUpdatePhyoffset": "5678"}
+    assert reply.ext == {
+        "indexLastUpdateTimestamp": "1234",
+        "indexLastUpdatePhyoffset": "5678",
+        "lmqHasMore": "false",
+    }
     assert bench.index.asked == [("T", "k", 10, 0, 2**63 - 1)]
 
 
@@ -87,7 +94,11 @@ async def test_nothing_found(bench: QueryBench) -> None:
     reply = await bench.call(12, ASK)
     assert (reply.code, reply.body) == (22, b"")
     assert reply.remark == "can not find message, maybe time range not correct"
-    assert reply.ext == {"indexLastUpdateTimestamp": "0", "indexLastUpdatePhyoffset": "0"}
+    assert reply.ext == {
+        "indexLastUpdateTimestamp": "0",
+        "indexLastUpdatePhyoffset": "0",
+        "lmqHasMore": "false",
+    }
 
 
 async def test_answer_has_only_matching_records(bench: QueryBench) -> None:
@@ -155,7 +166,7 @@ async def test_answer_is_limited_to_the_size_of_a_frame(bench: QueryBench) -> No
 
 async def test_without_an_index() -> None:
     bench = Bench()
-    node, engine = SimpleNamespace(leader_address=None), SimpleNamespace(index=None)
+    node, engine = SimpleNamespace(leader_address=None, ready=True), SimpleNamespace(index=None)
     bench.serve(query, node=node, engine=engine, running_queries=set())
     assert (await bench.call(12, ASK)).code == 22
 
