@@ -57,6 +57,20 @@ async def test_an_ordered_worker_needs_about_one_read_for_each_message(tmp_path,
         assert disk.reads == 120
 
 
+async def test_an_ordered_worker_reads_no_message_with_another_tag(tmp_path, monkeypatch):
+    async with started(tmp_path) as keys:
+        for number in range(4):
+            await keys.send(numbered("ab", 10), TAGS="other")
+            await keys.send(f"a{number}!", TAGS="own")
+        await (disk := ColdDisk(monkeypatch, 4)).insert(keys)
+        for number in range(4):
+            reply = await keys.pop(f"a{number}!", lmqPerKey=1, exp="own", expType="TAG")
+            await keys.ack(reply, bodies(reply))
+        assert disk.reads == 4
+        await keys.pop("", exp="own", expType="TAG")
+        assert await keys.stored() == 84
+
+
 @pytest.mark.parametrize("is_leased", [True, False], ids=["leased", "always ready"])
 async def test_a_stuck_key_hides_no_key_behind_it(tmp_path: Path, monkeypatch, is_leased) -> None:
     async with started(tmp_path) as keys:
