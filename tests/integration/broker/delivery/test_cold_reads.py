@@ -1,11 +1,13 @@
 """Pops, pulls and searches on a log that is not in the page cache."""
 
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.broker.consumers import filter_conflicts
+from ledgermq.broker.consumers.health.queues import Queues
 from ledgermq.broker.log import reader, scanned_records
 from ledgermq.broker.queues import pulls as queue_pulls
 from ledgermq.broker.queues.consume_queue import Unit
@@ -14,7 +16,7 @@ from ledgermq.broker.requests.pull import pulls
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.pops import BY_KEY, HOLD_MS, LATER_MS, Keys, bodies, pop_request, started
-from tests.support.requests import pull_request, topic_request
+from tests.support.requests import group_request, pull_request, topic_request
 
 
 class ColdDisk:
@@ -32,6 +34,8 @@ class ColdDisk:
             self.reads += 1
             return await read_at(pos, size)
 
+        # The survey of the consumer groups reads at its own times, which must not count.
+        self._patch.setattr(Queues, "_add_times", AsyncMock())
         self._patch.setattr(source, "gather_nowait", lambda _: None)
         self._patch.setattr(source, "read_at", read)
         self._patch.setattr(queue_pulls, "_MAX_GAP_BYTES", -1)
@@ -69,6 +73,17 @@ async def test_an_ordered_worker_reads_no_message_with_another_tag(tmp_path, mon
         assert disk.reads == 4
         await keys.pop("", exp="own", expType="TAG")
         assert await keys.stored() == 84
+
+
+async def test_skipped_tags_hide_no_message_from_another_group(tmp_path: Path) -> None:
+    async with started(tmp_path) as keys:
+        await keys.ask(group_request("Other", BY_KEY))
+        for number, tag in enumerate(["own", "other"] * 3):
+            await keys.send(f"a{number}", TAGS=tag)
+        first = await keys.pop("a0", lmqPerKey=1, maxMsgNums=1, consumerGroup="Other")
+        await keys.pop("a0 a2 a4", exp="own", expType="TAG")
+        await keys.ack(first, "a0", consumerGroup="Other")
+        await keys.pop("a1 a2 a3 a4 a5", consumerGroup="Other")
 
 
 @pytest.mark.parametrize("is_leased", [True, False], ids=["leased", "always ready"])
