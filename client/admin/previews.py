@@ -4,24 +4,27 @@ The dashboard shows a preview, and `mqadmin` prints it. One that fails never sto
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
 from itertools import filterfalse
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
-from ledgermq.remoting.bodies.stats import MessageQueue, OffsetWrapper
-from ledgermq.remoting.names import HOLD_UNREAD, RETRY_PREFIX, is_broker_group
+from ledgermq.remoting.bodies.stats import MessageQueue, OffsetWrapper, TopicStatsTable
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.names import DLQ_PREFIX, HOLD_UNREAD, RETRY_PREFIX, is_broker_group
 
 from .connections import connected_consumers
-from .groups import groups_of, progress, progress_at, stored_offsets
+from .groups import group_names, groups_of, progress, progress_at, stored_offsets
 from .session import Session, TopicMissingError, present_leaders
-from .topics import offset_at, queue_offsets, topic_offsets
+from .topics import offset_at, topic_offsets
 
 _PREVIEW_S: Final = 3.0
 _MOST_EFFECTS: Final = 20
@@ -36,6 +39,7 @@ class Kind(StrEnum):
     RETRIES = "retries"
     MEMBERS = "members"
     DELETES = "deletes"
+    DELAYED = "delayed"
     HIDES = "hides"
     GIVES_UP = "gives_up"
     UNREACHABLE = "unreachable"
@@ -44,31 +48,37 @@ class Kind(StrEnum):
 
 
 _SENTENCES: Final = {
-    Kind.LOSES: "the consumer group {name} loses {count:,} unfinished message{s} of {topic}",
-    Kind.REPEATS: "the consumer group {name} gets {count:,} message{s} of {topic} again",
-    Kind.RETRIES: "the consumer group {name} still gets the retries of {count:,} message{s}",
-    Kind.MEMBERS: "the consumer group {name} is created again by its {count:,} connected"
+    Kind.LOSES: "the consumer group {name} loses {count} unfinished message{s} of {topic}",
+    Kind.REPEATS: "the consumer group {name} gets {count} message{s} of {topic} again",
+    Kind.RETRIES: "the consumer group {name} still gets the retries of {count} message{s}",
+    Kind.MEMBERS: "the consumer group {name} is created again by its {count} connected"
     " member{s}, which may repeat or skip messages",
-    Kind.DELETES: "this deletes {count:,} stored message{s} of {topic}",
-    Kind.HIDES: "{count:,} messages of {topic}, which no consumer group has read, become hidden",
+    Kind.DELETES: "this deletes {count} stored message{s} of {topic}",
+    Kind.DELAYED: "this drops any delayed messages of {topic} that are not due yet",
+    Kind.HIDES: "this hides {count} message{s} of {topic}, which no consumer group has read",
     Kind.GIVES_UP: "retention may now remove the unread messages of {topic} like read ones, without"
     " a report",
     Kind.UNREACHABLE: "the broker group {name} cannot be reached, so it does not get the change",
     Kind.UNKNOWN: "what this change does to unread messages is not known: {name}",
-    Kind.MORE: "there are {count:,} further effects",
+    Kind.MORE: "the list lacks {count} further effect{s}",
 }
 
 
 class Effect(NamedTuple):
-    """One result of a change; `name` is a consumer group, a broker group, or a cause."""
+    """One result of a change; `name` is a consumer group, a broker group, or a cause.
+
+    With `is_bound`, the number may be lower: a filter may skip messages, or workers finish them.
+    """
 
     kind: Kind
     name: str = ""
     topic: str = ""
     number: int = 0
+    is_bound: bool = False
 
     def __str__(self) -> str:
-        values = {"name": self.name, "topic": self.topic, "count": self.number}
+        count = f"{'at most ' * self.is_bound}{self.number:,}"
+        values = {"name": self.name, "topic": self.topic, "count": count}
         return _SENTENCES[self.kind].format(**values, s="" if self.number == 1 else "s")
 
 
@@ -84,7 +94,7 @@ async def preview(effects: Effects) -> list[Effect]:
     try:
         async with asyncio.timeout(_PREVIEW_S):
             async for effect in effects:
-                if effect.number or effect.kind in (Kind.UNREACHABLE, Kind.GIVES_UP):
+                if effect.number or effect.kind in (Kind.UNREACHABLE, Kind.GIVES_UP, Kind.DELAYED):
                     found.append(effect)  # noqa: PERF401 (an error must not drop the earlier ones)
     except (LedgerMQError, TimeoutError) as e:
         cause = e.problem if isinstance(e, ClientError) else str(e) or "the brokers are too slow"
@@ -137,15 +147,18 @@ async def of_reset(
         yield effect
     everything = await _queues(session, group)
     queues = _of_topic(everything, topic)
-    for effect in _moves(group, queues, await _offsets_at(session, queues, at_ms)):
+    for effect in await _moves(session, group, queues, await _offsets_at(session, queues, at_ms)):
         if skips or effect.kind is not Kind.LOSES:
             yield effect
     for name in retry_topics:
         queues = _of_topic(everything, name)
-        yield _moves(group, queues, await _offsets_at(session, queues, None))[0]
-    own = {RETRY_PREFIX + group, f"{RETRY_PREFIX}{group}_{topic}"} - {topic, *retry_topics}
-    retries = sum(at.lag for queue, at in everything.items() if queue.topic in own)
-    yield Effect(Kind.RETRIES, group, topic, retries)
+        yield (await _moves(session, group, queues, await _offsets_at(session, queues, None)))[0]
+    moved = {topic, *retry_topics}
+    own = {RETRY_PREFIX + group, _pop_retry_topic(group, topic), *moved}
+    coming = [(queue.topic, at) for queue, at in everything.items() if queue.topic in own]
+    retries = sum(at.kept if name in moved else at.lag for name, at in coming)
+    is_bound = any(at.in_flight and (at.kept or name not in moved) for name, at in coming)
+    yield Effect(Kind.RETRIES, group, topic, retries, is_bound)
 
 
 async def of_queue_reset(
@@ -154,7 +167,7 @@ async def of_queue_reset(
     """A consumer group continues at an offset in one queue; `place` is its leader and its id."""
     table = await _queues(session, group, leaders=[place[0]])
     offsets = {q: offset for q in table if (q.topic, q.queue_id) == (topic, place[1])}
-    for effect in _moves(group, table, offsets):
+    for effect in await _moves(session, group, table, offsets):
         yield effect
 
 
@@ -167,7 +180,8 @@ async def of_clone(session: Session, source: str, target: str, topic: str) -> Ef
     tables = await session.at_leaders(stored_offsets)
     stored = {name: table.get((topic, source), {}) for name, table in tables.items()}
     found = {queue: stored.get(queue.broker_name, {}).get(queue.queue_id) for queue in queues}
-    for effect in _moves(target, queues, {q: at for q, at in found.items() if at is not None}):
+    offsets = {queue: at for queue, at in found.items() if at is not None}
+    for effect in await _moves(session, target, queues, offsets):
         yield effect
 
 
@@ -180,17 +194,17 @@ async def of_group_deletion(
     topics: Collection[str] = (),
 ) -> Effects:
     """A consumer group is deleted, and with it these topics of its own."""
-    lags: Counter[str] = Counter()
-    for queue, at in (await _queues(session, group, leaders=leaders)).items():
-        lags[queue.topic] += at.lag
-    for effect in await _unreachable(session, lags, leaders):
+    queues = await _queues(session, group, leaders=leaders)
+    read = sorted({queue.topic for queue in queues})
+    for effect in await _unreachable(session, read, leaders):
         yield effect
-    for topic, lag in sorted(lags.items()):
+    for topic in read:
         if with_offsets or topic in topics:
-            yield Effect(Kind.LOSES, group, topic, lag)
+            yield await _loss(session, group, topic, _of_topic(queues, topic).values())
     for topic in topics:
-        if topic not in lags:
-            yield await _deleted(session, topic, leaders)
+        if topic not in read:
+            for effect in await _deleted(session, topic, leaders):
+                yield effect
     if members := await connected_consumers(session, group):
         yield Effect(Kind.MEMBERS, group, number=len(members.connection_set))
 
@@ -200,19 +214,47 @@ async def of_topic_deletion(session: Session, topic: str, leaders: Leaders = Non
     for effect in await _unreachable(session, [topic], leaders):
         yield effect
     with suppress(TopicMissingError):
-        yield await _deleted(session, topic, leaders)
-        async for effect in of_expiry(session, topic, None, leaders):
+        for effect in await _deleted(session, topic, leaders):
             yield effect
+        for group, queues in (await _readers(session, topic, leaders)).items():
+            lost = [at for queue, at in queues.items() if queue.topic == topic]
+            if topic == RETRY_PREFIX + group:  # the retries in their delay are not stored there
+                yield Effect(Kind.RETRIES, group, topic, sum(at.kept for at in lost))
+                lost = [replace(at, lmq_lag=at.lag - at.kept) for at in lost]
+            lost += _of_topic(queues, _pop_retry_topic(group, topic)).values()
+            yield await _loss(session, group, topic, lost)
 
 
-async def _deleted(session: Session, topic: str, leaders: Leaders) -> Effect:
+async def _readers(session: Session, topic: str, leaders: Leaders) -> dict[str, "_Queues"]:
+    """Return the progress of the groups that read a topic, with that in their other topics."""
+    found = {}
+    # A group has no offset in a retry topic before its first retry.
+    for group in sorted(await group_names(session)) if topic.startswith(RETRY_PREFIX) else ():
+        if f"{topic}_".startswith(_pop_retry_topic(group, "")):
+            found[group] = await _queues(session, group, leaders=leaders)
+    for group in filterfalse(is_broker_group, await groups_of(session, topic)):
+        asked = (_queues(session, group, name, leaders) for name in (None, topic))
+        everything, own = await asyncio.gather(*asked)
+        found[group] = {**everything, **own}
+    return found
+
+
+def _pop_retry_topic(group: str, topic: str) -> str:
+    return f"{RETRY_PREFIX}{group}_{topic}"
+
+
+async def _deleted(session: Session, topic: str, leaders: Leaders) -> list[Effect]:
     if leaders is None:
-        tables = [await topic_offsets(session, topic)]
-    else:
-        asked = (queue_offsets(session, address, topic, missing_ok=True) for address in leaders)
-        tables = await asyncio.gather(*asked)
-    stored = sum(at.max_offset - at.min_offset for table in tables for at in table.values())
-    return Effect(Kind.DELETES, "", topic, stored)
+        leaders = present_leaders((await session.route(topic)).broker_datas).values()
+    code, header = RequestCode.GET_TOPIC_STATS_INFO, TopicRequest(topic=topic)
+    absent = ResponseCode.TOPIC_NOT_EXIST
+    asked = (session.find(address, code, TopicStatsTable, header, absent) for address in leaders)
+    tables = [table for table in await asyncio.gather(*asked) if table]
+    stored = sum(at.max_offset - at.min_offset for t in tables for at in t.offset_table.values())
+    found = [Effect(Kind.DELETES, "", topic, stored)]
+    if any(t.lmq_has_delayed for t in tables) and not topic.startswith((RETRY_PREFIX, DLQ_PREFIX)):
+        found.append(Effect(Kind.DELAYED, "", topic))
+    return found
 
 
 async def of_topic_change(
@@ -231,12 +273,13 @@ async def of_topic_change(
 
 
 async def of_expiry(
-    session: Session, topic: str, before_ms: int | None, leaders: Leaders = None
+    session: Session, topic: str, before_ms: int, leaders: Leaders = None
 ) -> Effects:
-    """The messages that were stored before a time are removed; None: all."""
+    """The messages that were stored before a time are removed."""
     for group in filterfalse(is_broker_group, await groups_of(session, topic)):
         queues = await _queues(session, group, topic, leaders)
-        yield _moves(group, queues, await _offsets_at(session, queues, before_ms))[0]
+        offsets = await _offsets_at(session, queues, before_ms)
+        yield (await _moves(session, group, queues, offsets))[0]
 
 
 async def of_fewer_queues(session: Session, topic: str, counts: Mapping[str, int]) -> Effects:
@@ -248,7 +291,7 @@ async def of_fewer_queues(session: Session, topic: str, counts: Mapping[str, int
     groups = list(filterfalse(is_broker_group, await groups_of(session, topic)))
     for group in groups:
         queues = await _queues(session, group, topic)
-        yield Effect(Kind.LOSES, group, topic, sum(queues[q].lag for q in queues if is_removed(q)))
+        yield await _loss(session, group, topic, [queues[q] for q in queues if is_removed(q)])
     if not groups:
         stored = (await topic_offsets(session, topic)).items()
         hidden = sum(o.max_offset - o.min_offset for queue, o in stored if is_removed(queue))
@@ -285,12 +328,41 @@ async def _offsets_at(
     return dict(zip(asked, await asyncio.gather(*found), strict=True))
 
 
-def _moves(group: str, queues: _Queues, offsets: Mapping[MessageQueue, int]) -> list[Effect]:
-    """Return the loss and the repeats, from the lag now and the messages behind each new offset."""
-    moved = [(queue, at) for queue, at in queues.items() if queue in offsets]
-    changes = [max(0, at.broker_offset - offsets[queue]) - at.lag for queue, at in moved]
-    topic = moved[0][0].topic if moved else ""
+async def _moves(
+    session: Session, group: str, queues: _Queues, offsets: Mapping[MessageQueue, int]
+) -> list[Effect]:
+    """Return the loss and the repeats of new offsets in one topic."""
+    lost = repeated = 0
+    may_lose_less = may_repeat_less = False
+    for queue in queues.keys() & offsets.keys():
+        at = queues[queue]
+        (first, unread), offset = at.mixed, min(offsets[queue], at.broker_offset)
+        unfinished = max(0, at.lag - at.kept - (at.broker_offset - unread))
+        lost += max(0, offset - unread) + min(max(0, offset - first), unfinished)
+        repeated += max(0, unread - offset)
+        may_lose_less |= first < min(offset, unread)
+        may_repeat_less |= max(first, offset) < unread
+    topic = next((queue.topic for queue in offsets), "")
+    is_filtered = bool(lost or repeated) and await _may_filter(session, group, topic)
     return [
-        Effect(Kind.LOSES, group, topic, -sum(change for change in changes if change < 0)),
-        Effect(Kind.REPEATS, group, topic, sum(change for change in changes if change > 0)),
+        Effect(Kind.LOSES, group, topic, lost, may_lose_less or is_filtered),
+        Effect(Kind.REPEATS, group, topic, repeated, may_repeat_less or is_filtered),
     ]
+
+
+async def _loss(
+    session: Session, group: str, topic: str, queues: Collection[OffsetWrapper]
+) -> Effect:
+    """Return the loss of all unfinished messages of these queues."""
+    lost, is_bound = sum(at.lag for at in queues), any(at.in_flight for at in queues)
+    is_bound = is_bound or (bool(lost) and await _may_filter(session, group, topic))
+    return Effect(Kind.LOSES, group, topic, lost, is_bound)
+
+
+async def _may_filter(session: Session, group: str, topic: str) -> bool:
+    """Whether a group may want only some messages; brokers know only connected members' filters."""
+    if topic.startswith(RETRY_PREFIX):
+        return False
+    members = await connected_consumers(session, group)
+    wanted = members.subscription_table.get(topic) if members else None
+    return wanted is None or wanted.sub_string not in {"", "*"}

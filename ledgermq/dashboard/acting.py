@@ -1,23 +1,27 @@
 """What all actions share: the preview in their dialogs, and the check that a change is whole."""
 
+from collections import Counter
 from collections.abc import Iterable
 
 from ledgermq.client.admin.groups import group_names
 from ledgermq.client.admin.previews import Effects, Kind, preview, unreachable
 from ledgermq.client.errors import AdminError
 
-from .routes import Ask
+from .routes import Ask, Preview
+
+_LOSSES = frozenset({Kind.LOSES, Kind.DELETES, Kind.DELAYED, Kind.HIDES, Kind.UNKNOWN, Kind.MORE})
 
 
-async def sentences(ask: Ask, effects: Effects) -> list[str]:
+async def counted(ask: Ask, effects: Effects) -> Preview:
     """Return what a change would do, in the user's language."""
-    found = [effect for effect in await preview(effects) if effect.kind is not Kind.UNREACHABLE]
-    if not found and not ask.watch.missing():
-        return [ask.t("effect_none")]
-    return [
-        ask.t(f"effect_{kind}", name=name, topic=topic, count=f"{number:,}")
-        for kind, name, topic, number in found
-    ]
+    texts, losses = [], Counter[str]()
+    for kind, name, topic, number, is_bound in await preview(effects):
+        count = ask.t("at_most", count=f"{number:,}") if is_bound else f"{number:,}"
+        if kind is not Kind.UNREACHABLE:
+            texts.append(ask.t(f"effect_{kind}", name=name, topic=topic, count=count))
+        if kind in _LOSSES:
+            losses[kind] += max(number, 1)
+    return Preview(texts or ([] if ask.watch.missing() else [ask.t("effect_none")]), losses)
 
 
 async def require_all_groups(ask: Ask, topics: Iterable[str] = ()) -> None:

@@ -103,8 +103,19 @@ class Done(NamedTuple):
     to: str = ""
 
 
+class Preview(NamedTuple):
+    """What an action would do: its sentences, and the size of each kind of loss."""
+
+    texts: Sequence[str] = ()
+    losses: Mapping[str, int] = {}
+
+    def exceeds(self, shown: Mapping[str, int]) -> bool:
+        """Whether a loss has grown from none, or has doubled, since the user has seen it."""
+        return any(count >= max(1, 2 * shown.get(kind, 0)) for kind, count in self.losses.items())
+
+
 ShowPage = Callable[[Ask], Awaitable[Page]]
-ShowPreview = Callable[[Ask], Awaitable[list[str]]]
+ShowPreview = Callable[[Ask], Awaitable[Preview]]
 DoAction = Callable[[Ask], Awaitable[Done]]
 
 
@@ -148,7 +159,7 @@ def action(*paths: str) -> Callable[[DoAction], DoAction]:
 
 
 def preview(*paths: str) -> Callable[[ShowPreview], ShowPreview]:
-    """Show the function's sentences in the dialogs of these actions, while they are open."""
+    """Show the function's sentences in the dialogs of these actions, and check their losses."""
 
     def add(show: ShowPreview) -> ShowPreview:
         PREVIEWS.update(dict.fromkeys(paths, show))

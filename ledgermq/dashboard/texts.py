@@ -18,10 +18,14 @@ def catalogue() -> dict[str, dict[str, str]]:
 
 
 def translator(language: str) -> Translate:
-    """Return a function that turns a name and the values in braces into a text."""
+    """Return a function that turns a name and the values in braces into a text.
+
+    In English texts, `{s}` is the plural ending for `{count}`.
+    """
 
     def translate(name: str, /, **values: object) -> str:
-        return catalogue()[name][language].format(**values)
+        is_one = str(values.get("count")).rpartition(" ")[2] == "1"
+        return catalogue()[name][language].format(**values, s="" if is_one else "s")
 
     return translate
 

@@ -257,7 +257,7 @@ def test_consumer_groups_by_clicks(page: Page) -> None:
     page.get_by_role("link", name="stock").click()
     for button in ("Skip backlog", "Reset offset"):
         press(page, button)
-        expect(toast).to_contain_text("queues continue")
+        expect(toast).to_contain_text("The offset has moved in")
     press(page, "Change", Retries="3")
     expect(toast).to_contain_text("stock is changed")
 

@@ -8,9 +8,9 @@ from ledgermq.client.admin.connections import connected_consumers, is_orderly
 from ledgermq.client.admin.groups import group_config, group_settings, progress, put_group
 from ledgermq.client.admin.session import in_turn
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.acting import require_all_groups, require_group, sentences
+from ledgermq.dashboard.acting import counted, require_all_groups, require_group
 from ledgermq.dashboard.formats import in_zone, zone_name
-from ledgermq.dashboard.routes import Ask, Done, action, preview
+from ledgermq.dashboard.routes import Ask, Done, Preview, action, preview
 from ledgermq.dashboard.view import Field, Form, hidden
 
 from .messages import time_of
@@ -56,10 +56,10 @@ def _reset_time(ask: Ask) -> int | None:
 
 
 @preview("/consumer/reset", "/consumer/skip")
-async def preview_reset(ask: Ask) -> list[str]:
+async def preview_reset(ask: Ask) -> Preview:
     """Count what the group would skip or repeat."""
     group, topic = ask.value("group"), ask.value("topic")
-    return await sentences(ask, previews.of_reset(ask.session, group, topic, _reset_time(ask)))
+    return await counted(ask, previews.of_reset(ask.session, group, topic, _reset_time(ask)))
 
 
 @action("/consumer/reset", "/consumer/skip")
@@ -72,17 +72,17 @@ async def reset(ask: Ask) -> Done:
 
 
 @preview("/consumer/change")
-async def preview_change(ask: Ask) -> list[str]:
+async def preview_change(ask: Ask) -> Preview:
     """Name the members that count their retries themselves: all that pull or are ordered."""
     group = ask.value("group")
     if not ask.value("retries") or not (members := await connected_consumers(ask.session, group)):
-        return []
+        return Preview()
     ids = [client.client_id for client in members.connection_set]
     pops = members.consume_type == "CONSUME_POP"
     if not ids or (pops and not await is_orderly(ask.session, group, ids[0])):
-        return []
+        return Preview()
     names = ", ".join(ids[:_NAMED_MEMBERS]) + " …" * (len(ids) > _NAMED_MEMBERS)
-    return [ask.t("retries_ignored", names=names)]
+    return Preview([ask.t("retries_ignored", names=names)])
 
 
 async def _require_everywhere(ask: Ask, group: str) -> None:
@@ -112,9 +112,9 @@ async def change(ask: Ask) -> Done:
 
 
 @preview("/consumer/delete")
-async def preview_deletion(ask: Ask) -> list[str]:
+async def preview_deletion(ask: Ask) -> Preview:
     """Count the backlog and the members."""
-    return await sentences(ask, previews.of_group_deletion(ask.session, ask.value("group")))
+    return await counted(ask, previews.of_group_deletion(ask.session, ask.value("group")))
 
 
 @action("/consumer/delete")

@@ -2,7 +2,7 @@
 
 from ledgermq.client.admin.users import UserSettings
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.routes import Ask, Done, action, page, preview
+from ledgermq.dashboard.routes import Ask, Done, Preview, action, page, preview
 from ledgermq.dashboard.view import (
     Badge,
     Card,
@@ -144,9 +144,10 @@ async def create(ask: Ask) -> Done:
 
 
 @preview("/user/change", "/user/disable", "/user/delete")
-async def preview_lockout(ask: Ask) -> list[str]:
+async def preview_lockout(ask: Ask) -> Preview:
     """Warn before the dashboard changes its own user."""
-    return [ask.t("own_user", name=ask.own_user)] if ask.value("name") == ask.own_user else []
+    is_own = ask.value("name") == ask.own_user
+    return Preview([ask.t("own_user", name=ask.own_user)] if is_own else [])
 
 
 @action("/user/change")

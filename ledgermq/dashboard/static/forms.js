@@ -30,6 +30,16 @@ function open(dialog) {
   preview(form, 0);
 }
 
+// The greatest losses that a dialog has shown. The server counts again, and compares.
+const shownLosses = new WeakMap();
+
+function showPreview(form, { texts, losses = {} }) {
+  const shown = shownLosses.get(form) ?? {};
+  for (const [kind, count] of Object.entries(losses)) shown[kind] = Math.max(shown[kind] ?? 0, count);
+  shownLosses.set(form, shown);
+  form.querySelector(".preview").replaceChildren(...texts.map((text) => element("li", text)));
+}
+
 // A form that edits settings sends only the fields that the user has changed.
 function valuesOf(form) {
   const values = new URLSearchParams(new FormData(form));
@@ -37,15 +47,19 @@ function valuesOf(form) {
     const isSame = field.options ? field.selectedOptions[0]?.defaultSelected : field.value === field.defaultValue;
     if (isSame) values.delete(field.name);
   }
+  if (shownLosses.has(form)) values.set("shown", JSON.stringify(shownLosses.get(form)));
   return values;
 }
 
 async function post(path, form) {
-  const answer = await fetch(path, { method: "POST", body: valuesOf(form) });
+  const answer = await fetch(path, { method: "POST", body: valuesOf(form) }).catch(() => {
+    throw new Error(document.getElementById("toasts").dataset.unreachable);
+  });
   // The login has ended.
   if (answer.redirected) return { to: answer.url };
   const isJson = answer.headers.get("Content-Type")?.includes("json");
   const told = isJson ? await answer.json() : { problem: await answer.text() };
+  if (!answer.ok && told.texts) showPreview(form, told);
   if (!answer.ok) throw new Error([told.problem, told.next_step].filter(Boolean).join(". "));
   return told;
 }
@@ -56,15 +70,15 @@ async function preview(form, delayMs) {
   const list = form.querySelector(".preview");
   if (!list) return;
   const [number, button] = [++previews, form.querySelector(".buttons > :last-child")];
-  const show = (texts) => list.replaceChildren(...texts.map((text) => element("li", text)));
+  shownLosses.delete(form);
   button.disabled = true;
-  if (!delayMs) show([list.dataset.waiting]);
+  if (!delayMs) showPreview(form, { texts: [list.dataset.waiting] });
   await new Promise((resolve) => setTimeout(resolve, delayMs));
   if (number !== previews) return;
   const told = await post(`/preview${form.getAttribute("action")}`, form).catch((error) => ({ texts: [error.message] }));
   if (told.to) return location.assign(told.to);
   if (number !== previews) return;
-  show(told.texts);
+  showPreview(form, told);
   button.disabled = false;
 }
 

@@ -29,12 +29,13 @@ class TopicOffset(Body):
 
 
 class TopicStatsTable(Body):
-    """Reply of 202."""
+    """Reply of 202; `lmq_has_delayed`: ledgermq; delayed messages of any topic wait there."""
 
     struct_keys: ClassVar[Mapping[str, type[msgspec.Struct]]] = _QUEUE_TABLE
 
     offset_table: dict[MessageQueue, TopicOffset] = {}
     topic_put_tps: float = 0.0
+    lmq_has_delayed: bool | None = None
 
 
 class QueueTimeSpan(Body):
@@ -66,6 +67,7 @@ class OffsetWrapper(Body):
         pull_offset: of the first message that no consumer has pulled or popped.
         last_timestamp: store time of the last consumed message, ms since 1970.
         lmq_lag, lmq_in_flight: ledgermq; `lag` and `in_flight`, if the offsets give other numbers.
+        lmq_kept, lmq_mixed: ledgermq; see `kept` and `mixed`.
     """
 
     broker_offset: int = 0
@@ -74,6 +76,8 @@ class OffsetWrapper(Body):
     last_timestamp: int = 0
     lmq_lag: int | None = None
     lmq_in_flight: int | None = None
+    lmq_kept: int | None = None
+    lmq_mixed: tuple[int, int] | None = None
 
     @property
     def lag(self) -> int:
@@ -89,6 +93,20 @@ class OffsetWrapper(Body):
         """Number of messages that the group has pulled or popped, and not finished."""
         by_offsets = max(self.pull_offset - self.consumer_offset, 0)
         return by_offsets if self.lmq_in_flight is None else self.lmq_in_flight
+
+    @property
+    def kept(self) -> int:
+        """The part of `lag` that a reset keeps: unordered leases, and retries in their delay."""
+        return self.lmq_kept or 0
+
+    @property
+    def mixed(self) -> tuple[int, int]:
+        """The offset at which a reset changes nothing, and that of the first undelivered message.
+
+        Some of the messages between them may be finished.
+        """
+        first = min(self.consumer_offset, self.broker_offset)
+        return self.lmq_mixed or (first, max(first, min(self.pull_offset, self.broker_offset)))
 
 
 class ConsumeStats(Body):

@@ -10,8 +10,8 @@ from tests.support.brokers import crash
 
 from .conftest import CLUSTER, GROUP, SECOND, mqadmin
 
-LOSES = "the consumer group {} loses {} unfinished messages of {}"
-REPEATS = "the consumer group done gets {} messages of T again"
+LOSES = "the consumer group {} loses at most {} unfinished messages of {}"
+REPEATS = "the consumer group done gets at most {} messages of T again"
 DOWN = f"the broker group {SECOND} cannot be reached, so it does not get the change"
 
 

@@ -74,7 +74,7 @@ def names_in(text: str) -> set[str]:
 
 def test_each_text_has_the_same_values_in_both_languages() -> None:
     for name, texts in catalogue().items():
-        assert len({frozenset(names_in(text)) for text in texts.values()}) == 1, name
+        assert len({frozenset(names_in(text)) - {"s"} for text in texts.values()}) == 1, name
         assert all(texts.values()), name
 
 
