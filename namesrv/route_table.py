@@ -70,6 +70,8 @@ class RouteTable:
         self._ordered: set[tuple[str, str]] = set()
         # (topic, broker name) -> the `REGISTERED_LAYOUT` of that group.
         self._layouts: dict[tuple[str, str], str] = {}
+        # The result of `_needed_groups`, with the `changes` at its time.
+        self._needed: tuple[int, set[str]] = 0, set()
         # (topic, broker name) of the lite topics.
         self._lite: set[tuple[str, str]] = set()
         # The lite topics of each group that has left, until it has a leader again.
@@ -257,7 +259,15 @@ class RouteTable:
             broker_addr_table={name: self._broker_data(name) for name in sorted(self._groups)},
             cluster_addr_table=clusters,
             lmq_former_nodes=self.former_nodes.listed() or None,
+            lmq_absent=sorted(self._needed_groups() - self._groups.keys()) or None,
         )
+
+    def _needed_groups(self) -> set[str]:
+        """Return the groups that the layouts of topics name."""
+        if self._needed[0] != self.changes:
+            layouts = (parse_layout(text) or {} for text in set(self._layouts.values()))
+            self._needed = self.changes, set().union(*layouts)
+        return self._needed[1]
 
     def member_group(self, broker_name: str) -> BrokerData | None:
         """Return the addresses of one group by broker id; None for an unknown group."""

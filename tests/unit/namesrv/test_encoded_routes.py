@@ -145,5 +145,7 @@ def test_route_names_a_group_that_is_down(is_ordered):
     table.register(replace(registration("b"), topics={"T": topic}), 0)
     assert seen() == ({"a": 4}, "a:4;b:4" if is_ordered else None)
     assert seen(Extras.REVERSED)[1] == ("b:4;a:4" if is_ordered else None)
+    assert table.cluster_info().lmq_absent == ["a"]
     table.register(registration("a"), 0)
+    assert table.cluster_info().lmq_absent is None
     assert seen() == (None, None), "it runs, and has deleted the topic"
