@@ -23,7 +23,7 @@ from ledgermq.remoting.bodies.health import (
 )
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.client import GroupRequest
+from ledgermq.remoting.headers.client import GroupReportsRequest
 from ledgermq.remoting.names import PERM_READ, RETRY_PREFIX
 from ledgermq.remoting.shares import different_subscriptions, merged, wrong_shares
 
@@ -54,13 +54,7 @@ async def leader_reports(
     session: Session, group: str = EVERY_GROUP
 ) -> tuple[dict[str, GroupReport], bool]:
     """Return the combined reports, with one request to each leader; and whether all have some."""
-
-    async def ask(session: Session, address: str) -> tuple[GroupReports | None]:
-        code, header = RequestCode.GET_GROUP_REPORTS, GroupRequest(group=group)
-        unsupported = ResponseCode.REQUEST_CODE_NOT_SUPPORTED
-        return (await session.find(address, code, GroupReports, header, unsupported),)
-
-    responses = [found for (found,) in (await session.at_leaders(ask)).values()]
+    responses = await _responses(session, GroupReportsRequest(group=group))
     parts = defaultdict(list)
     for response in filter(None, responses):
         for name, report in response.groups.items():
@@ -72,6 +66,21 @@ async def leader_reports(
     brokers = (await session.cluster_info()).broker_addr_table.values()
     lacks_leader = not all(broker.leader for broker in brokers)
     return {n: _as_far_as_known(r, lacks_leader) for n, r in reports.items()}, is_complete
+
+
+async def held_bytes(session: Session, group: str) -> int | None:
+    """Return the size of the messages that a group holds; None unless all leaders know it."""
+    responses = await _responses(session, GroupReportsRequest(group=group, measures=True))
+    sizes = [one.held_bytes for one in responses if one and one.held_bytes is not None]
+    return sum(sizes) if len(sizes) == len(responses) else None
+
+
+async def _responses(session: Session, header: GroupReportsRequest) -> list[GroupReports | None]:
+    async def ask(session: Session, address: str) -> tuple[GroupReports | None]:
+        code, unsupported = RequestCode.GET_GROUP_REPORTS, ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+        return (await session.find(address, code, GroupReports, header, unsupported),)
+
+    return [found for (found,) in (await session.at_leaders(ask)).values()]
 
 
 def _as_far_as_known(report: GroupReport, lacks_leader: bool) -> GroupReport:

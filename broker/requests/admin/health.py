@@ -13,7 +13,7 @@ from ledgermq.remoting.bodies.health import EVERY_GROUP, Cause, GroupReports, Ki
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.headers.client import GroupRequest
+from ledgermq.remoting.headers.client import GroupReportsRequest
 
 
 @serves(RequestCode.GET_GROUP_REPORTS)
@@ -21,7 +21,8 @@ async def group_reports(
     broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The state of one consumer group or of all, without what the sender may not see."""
-    name, watch, access = GroupRequest.of(command).group, broker.groups.watch, broker.access
+    asked, watch, access = GroupReportsRequest.of(command), broker.groups.watch, broker.access
+    name = asked.group
     if name == EVERY_GROUP:
         reports = await watch.reports()
     else:
@@ -34,7 +35,9 @@ async def group_reports(
         if report.causes:
             causes = [_visible(cause, allows, cluster) for cause in report.causes]
             reports[group] = replace(report, causes=causes)
-    return await connection.answer_parts(GroupReports(groups=reports).encode_parts())
+    held = await watch.holds.bytes_of(name) if asked.measures else None
+    answer = GroupReports(groups=reports, held_bytes=held)
+    return await connection.answer_parts(answer.encode_parts())
 
 
 def _visible(cause: Cause, allows: Callable[[Need], bool], cluster: str) -> Cause:

@@ -3,12 +3,16 @@
 The offsets are in memory, and each queue is measured once for all its groups. No message is read.
 """
 
+import asyncio
 import math
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ledgermq.base import budget
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.delivery.delay_rules import WaitingQueue
@@ -33,6 +37,8 @@ from .holders import Holders, Part
 from .queue_sizes import QueueSizes
 
 _QUEUES_AT_ONCE: Final = 16
+# A request measures for so long, and the next one continues there if it comes soon enough.
+_MEASURE_S, _MEASURED_KEPT_MS = 1.0, 60_000
 # The offset from which messages outlast their files, where that does not depend on their age.
 _FIRM_FROM: Final = {Strength.AGAIN: 1 << 62, Strength.KEPT: 0}
 
@@ -65,6 +71,8 @@ class HoldSurvey:
         self._backlogs = backlogs
         self._holders = holders
         self._sizes = QueueSizes()
+        # Requests have their own results, so that they do not evict those of the surveys.
+        self._asked_sizes, self._asked_ms = QueueSizes(), mono_ms()
 
     async def run(self, scope: Scope, waiting_queues: WaitingQueues) -> Unread:
         """Return the held messages; see `EngineEvents.find_unread`.
@@ -114,7 +122,7 @@ class HoldSurvey:
             for strength, first in lowest.items():
                 start = max(first, _FIRM_FROM.get(strength, young))
                 for offset in {first, start} - measured.keys():
-                    measured[offset] = await self._span(key, offset, scope)
+                    measured[offset] = await self._span(key, offset, scope, self._sizes)
                 whole, firm = measured[first], measured[start]
                 if whole.number:
                     spans[topic, strength].append((whole, firm))
@@ -152,7 +160,7 @@ class HoldSurvey:
             return offset
         return max((p.stop for p in self._engine.parcels.carried(key) if p.pos < pos), default=0)
 
-    async def _span(self, key: QueueKey, first: int, scope: Scope) -> _Span:
+    async def _span(self, key: QueueKey, first: int, scope: Scope, sizes: QueueSizes) -> _Span:
         queue, pos, size, number = self._reader.queue(*key), math.inf, 0, 0
         if first < queue.min_offset:
             from_pos = self._engine.node.masters_begin_pos
@@ -161,23 +169,42 @@ class HoldSurvey:
                 size += piece.size
             first = queue.min_offset
         if scope.unkept_pos:
-            first = max(first, await self._sizes.offset_from(queue, scope.unkept_pos))
+            first = max(first, await sizes.offset_from(queue, scope.unkept_pos))
         if (count := queue.max_offset - first) <= 0:
             return _Span(pos, size, number)
-        local_pos, local_size = await self._sizes.measure(queue, first)
+        local_pos, local_size = await sizes.measure(queue, first)
         overhead = max(self._engine.node.records.header_bytes, RECORD_OVERHEAD)
         return _Span(min(pos, local_pos), size + local_size + count * overhead, number + count)
 
     async def _waiting(self, queues: Iterable[WaitingQueue]) -> Waiting:
         number = size = deliveries = 0
         for key, first, copies in queues:
-            span = await self._span(key, first, Scope())
+            span = await self._span(key, first, Scope(), self._sizes)
             number, size = number + span.number, size + span.size
             deliveries += span.size * copies
             await budget.pause()
         return Waiting(number, size, deliveries)
 
     # --- reports ------------------------------------------------------------------------------
+
+    async def bytes_of(self, group: str) -> int | None:
+        """Return the size of the local messages that a group holds; None if it is not known yet."""
+        if mono_ms() - self._asked_ms > _MEASURED_KEPT_MS:
+            self._asked_ms = mono_ms()
+            self._asked_sizes.begin_survey()
+        with suppress(TimeoutError, PeerError):
+            await self._backlogs.prepare()
+            await self._engine.parcels.catalog.scan()
+            total, firsts = 0, dict[QueueKey, int]()
+            for reading in self._holders.readings(group):
+                for part in await self._holders.parts(group, reading):
+                    firsts.setdefault(part.key, part.first)
+            async with asyncio.timeout(_MEASURE_S):
+                for key, first in firsts.items():
+                    total += (await self._span(key, first, Scope(), self._asked_sizes)).size
+                    await budget.pause()
+            return total
+        return None
 
     def causes(self, group: str) -> list[Cause]:
         """Return a cause for each topic in which a group's hold refuses sends, or will soon."""

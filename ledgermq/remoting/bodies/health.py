@@ -126,8 +126,9 @@ class GroupReport(Body):
 
 
 class GroupReports(Body):
-    """Response to 77030, by consumer group."""
+    """Response to 77030, by consumer group; `held_bytes` is None unless it was measured."""
 
     always_plain: ClassVar[bool] = True
 
     groups: dict[str, GroupReport] = {}
+    held_bytes: int | None = None

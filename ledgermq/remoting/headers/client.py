@@ -92,9 +92,20 @@ class ConsumeMessageDirectlyRequest(Header):
 
 
 class GroupRequest(Header):
-    """Codes 343, 352 and 77030: a consumer group, by name."""
+    """Codes 343 and 352: a consumer group, by name."""
 
     group: str
+
+
+class GroupReportsRequest(Header):
+    """Code 77030.
+
+    Attributes:
+        measures: the response also has the `held_bytes` of the one named group.
+    """
+
+    group: str
+    measures: bool | None = None
 
 
 class PutGroupRequest(Header):
