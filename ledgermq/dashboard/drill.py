@@ -15,11 +15,13 @@ class DrillNode(NamedTuple):
         group: its broker name.
         node: its id in the broker group, such as "n0"; "" for a master or a slave.
         state: "runs", "paused" or "ended".
+        is_restarting: a command or the dashboard restarts it now, to add toxiproxy.
     """
 
     group: str
     node: str
     state: str
+    is_restarting: bool = False
 
 
 class LoadState(NamedTuple):
@@ -29,6 +31,7 @@ class LoadState(NamedTuple):
         state: "runs", "checks" (it waits for the last messages) or "ended".
         received: the acknowledged messages that have arrived. The others are lost or on their way.
         problem: why the last send has failed, else "".
+        untested: the broker groups that have acknowledged none of its messages.
     """
 
     state: str
@@ -37,6 +40,7 @@ class LoadState(NamedTuple):
     repeated: int
     lost: int
     problem: str
+    untested: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,9 +51,9 @@ class DrillState:
         nodes: the brokers by address.
         cuts: the pairs whose links a partition has cut.
         delays_ms: the delay of each slowed pair, in each direction.
-        toxiproxy: "runs", "down", or "" if the brokers connect directly. In that case the first
-            network fault adds toxiproxy, which restarts the brokers one by one.
-        is_adding_proxies: that restart, or the build of toxiproxy before it, is under way.
+        toxiproxy: its state, as that of a node; "" if the brokers connect directly. In that case
+            the first network fault adds toxiproxy, which restarts the brokers one by one.
+        is_building: the dashboard prepares toxiproxy for that.
         load: None until the load has been started.
     """
 
@@ -57,7 +61,7 @@ class DrillState:
     cuts: frozenset[Pair] = frozenset()
     delays_ms: Mapping[Pair, int] = field(default_factory=dict)
     toxiproxy: str = ""
-    is_adding_proxies: bool = False
+    is_building: bool = False
     load: LoadState | None = None
 
 
@@ -74,7 +78,8 @@ class Drill(Protocol):
         Args:
             what: for the broker at `address`: "kill", "pause", "resume", "start", or "isolate".
                 For its links to `other`: "cut", or "slow" (by `SLOW_MS`; without `other`, all its
-                links). For the cluster: "heal", "load" or "stop_load".
+                links). For its broker group, or without `address` for all: "heal". For the
+                cluster: "load", "stop_load" or "repair_toxiproxy".
             address: a key of `DrillState.nodes`.
             other: another one, of the same broker group.
 

@@ -5,14 +5,13 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ledgermq.client.admin.status import BrokerStatus, Traffic
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.route import NODE
 
 KEPT_MS = 3_600_000
 # A broker counts as down after more polls without a response. Unlike a time, their number does not
 # grow while the dashboard itself is stalled.
 _SILENT_POLLS = 3
-_KEPT_RUNS = 100
 
 LEADER, MASTER, CANDIDATE, DOWN, UNKNOWN = "leader", "master", "candidate", "down", "unknown"
 # A node that its group's leader does not list: it was not added yet, or was removed.
@@ -27,14 +26,6 @@ class RoleSpan(NamedTuple):
     begin_ms: int
     role: str
     term: int
-
-
-class Run(NamedTuple):
-    """The counts of one process of a broker, at its last response."""
-
-    responded_ms: int
-    stored: Traffic
-    delivered: Traffic
 
 
 @dataclass(slots=True)
@@ -52,7 +43,6 @@ class Broker:
         refuses: that error was a refusal of the dashboard's keys.
         roles: oldest first.
         process: in a local cluster, see `DrillNode.state`; else "".
-        ended_runs: the last counts of the processes that it had before.
     """
 
     cluster: str
@@ -68,7 +58,6 @@ class Broker:
     refuses: bool = False
     roles: deque[RoleSpan] = field(default_factory=deque)
     process: str = ""
-    ended_runs: deque[Run] = field(default_factory=lambda: deque(maxlen=_KEPT_RUNS))
 
     @property
     def node(self) -> str:
@@ -95,15 +84,8 @@ class Broker:
         """Whether it is in its group, but its leader reports that it does not keep up."""
         return self.role not in {DOWN, CANDIDATE} and self.node in self.leader.slow
 
-    @property
-    def run(self) -> Run:
-        """The counts of its last process."""
-        return Run(self.responded_ms, self.info.stored, self.info.delivered)
-
     def record(self, info: BrokerStatus, now_ms: int) -> None:
         """Record a status response."""
-        if self.responded_ms and info.boot_ms != self.info.boot_ms:
-            self.ended_runs.append(self.run)
         self.info, self.responded_ms, self.problem = info, now_ms, ""
         self.is_unreachable = self.refuses = False
         self.silent_polls = 0

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from subprocess import Popen
 
@@ -21,6 +21,7 @@ class RaftPage:
     page: Page
     cluster: Cluster
     dashboard: Popen[str] | None = None
+    problems: list[str] = field(default_factory=list)
 
     def node(self, name: str) -> Locator:
         return self.page.get_by_role("group", name=name, exact=True)
@@ -77,7 +78,7 @@ def raft_page(
             browser_page(problems) as page,
         ):
             page.goto(f"{url}/raft")
-            yield RaftPage(page, cluster, process)
+            yield RaftPage(page, cluster, process, problems)
     finally:
         cluster.close()
         # Only the stored settings know a toxiproxy that the dashboard has added.

@@ -90,7 +90,8 @@ def test_every_page_opens(page: Page, tmp_path: Path) -> None:
         page.get_by_role("navigation").get_by_role("link", name=name).click()
         expect(page.get_by_role("heading", level=1)).to_have_text(name)
         expect(page.locator("#live")).to_have_text("Live")
-        expect(page.locator(".notice:not(.good)")).to_have_count(0)
+        notices = page.locator(".notice:not(.good)").filter(has_not_text="Accounts are off")
+        expect(notices).to_have_count(0)
     page.get_by_role("button", name="中文").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("用户")
 
@@ -207,7 +208,7 @@ def test_dead_letters_by_clicks(page: Page, cluster: Cluster) -> None:
         with page.expect_download() as download:
             page.get_by_role("link", name="Export").click()
         assert "parcel 1" in download.value.path().read_text()
-        press(page, "Redeliver all shown (1)")
+        press(page, "Redeliver all")
         wait_until(lambda: len(received) == 2, 60, "the message's second delivery")
         again = received[1]
         assert (again.body, again.topic, again.tag) == (b"parcel 1", "Parcels", "late")

@@ -5,38 +5,38 @@ import signal
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import suppress
 from datetime import datetime, timedelta
-from pathlib import Path
+from random import Random
 from zoneinfo import ZoneInfo
 
 import pytest
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Page, expect
 
-from ledgermq import Reject, Retry, sync
+from ledgermq import Retry, sync
+from ledgermq.base.clock import wall_ms
+from ledgermq.client.errors import ClientError
 from ledgermq.dashboard.users import Users
 from ledgermq.local import Cluster, on_free_ports
-from tests.support import wait_until
 from tests.support.browser import browser_page, check_layout, open_dialog, press, running_dashboard
 from tests.support.users import USER_KEYS
 
+from .dashboard_page import (
+    ZONE,
+    backlog,
+    cancel,
+    card_of,
+    dashboard,
+    lag,
+    received,
+    refusal,
+    reject_all,
+    send,
+    visit,
+)
 from .raft_page import RaftPage
 
 pytestmark = [pytest.mark.slow, pytest.mark.browser]
-
-ZONE = "Asia/Shanghai"
-
-
-@contextmanager
-def dashboard(cluster: Cluster, folder: Path) -> Iterator[Page]:
-    """The server is in UTC, and the browser is eight hours ahead."""
-    problems: list[str] = []
-    with running_dashboard(cluster, folder, TZ="UTC") as url, browser_page(problems, ZONE) as page:
-        page.goto(url)
-        expect(page.locator(".zone")).to_contain_text(ZONE)
-        yield page
-    # Refused actions have the status 409.
-    assert [text for text in problems if "409" not in text] == []
 
 
 @pytest.fixture(scope="module")
@@ -57,44 +57,12 @@ def admin(cluster) -> Iterator[sync.Admin]:
         yield opened
 
 
-def visit(page: Page, path: str) -> None:
-    page.goto(re.sub(r"(//[^/]+).*", r"\1", page.url) + path)
-
-
-def send(cluster: Cluster, topic: str, bodies, **options) -> None:
-    with sync.Producer("shop", cluster.settings.name_server) as producer:
-        for body in bodies:
-            producer.send(topic, body, **options)
-
-
-def backlog(cluster: Cluster, topic: str, group: str, count: int) -> None:
-    """Create a topic, and a consumer group that is so many messages behind."""
-    with sync.Admin(cluster.settings.name_server) as admin:
-        admin.create_topic(topic, queues=4)
-        admin.create_group(group)
-        admin.reset(group, topic, "latest")
-    send(cluster, topic, map(str, range(count)))
-
-
-def lag(admin: sync.Admin, group: str, topic: str) -> int:
-    return sum(queue.lag for queue in admin.lag(group, topic))
-
-
-def refusal(dialog: Locator) -> Locator:
-    dialog.locator(".buttons > :last-child").click()
-    return dialog.get_by_role("alert")
-
-
-def cancel(dialog: Locator) -> None:
-    dialog.get_by_role("button", name="Cancel").click()
-
-
 def test_a_loss_is_counted_before_it_happens(page, cluster, admin, tmp_path):
     backlog(cluster, "Invoices", "billing", 12)
     visit(page, "/consumer?group=billing")
     for button in ("Delete", "Skip backlog"):
         dialog = open_dialog(page, button)
-        expect(dialog).to_contain_text("billing loses 12 unfinished messages of Invoices.")
+        expect(dialog).to_contain_text("billing loses at most 12 unfinished messages of Invoices.")
         page.screenshot(path=tmp_path / f"{button}.png")
         cancel(dialog)
     assert lag(admin, "billing", "Invoices") == 12
@@ -126,7 +94,7 @@ def test_a_reset_takes_the_zone_of_the_browser(page, cluster, admin):
     assert lag(admin, "post", "Parcels") == 9
     admin.reset("post", "Parcels", "latest")
     dialog = open_dialog(page, "Reset offset", Continue=hour_ago)
-    expect(dialog).to_contain_text("post gets 9 messages of Parcels again.")
+    expect(dialog).to_contain_text("post gets at most 9 messages of Parcels again.")
 
 
 def test_only_changed_settings_are_sent(page, admin):
@@ -170,34 +138,204 @@ def test_a_search_says_that_it_is_cut(page, cluster, admin):
         expect(page.locator("tbody tr")).to_have_count(min(count, 64) - 50)
 
 
-def test_each_letter_of_a_burst_is_redelivered_once(page, cluster, admin, tmp_path):
+def test_a_loss_that_has_grown_is_confirmed_again(page, cluster, admin):
+    backlog(cluster, "Late", "idle", 0)
+    for path, button in (("/consumer?group=idle", "Skip backlog"), ("/topic?name=Late", "Delete")):
+        visit(page, path)
+        dialog = open_dialog(page, button)
+        expect(dialog.locator(".buttons > :last-child")).to_be_enabled()
+        expect(dialog).not_to_contain_text("idle loses")
+        for total in (40, 80):
+            send(cluster, "Late", ["x"] * 40)
+            expect(refusal(dialog)).to_contain_text("the loss has grown")
+            expect(dialog).to_contain_text(f"idle loses at most {total} unfinished messages")
+            assert lag(admin, "idle", "Late") == total
+        send(cluster, "Late", ["x"] * 10)
+        dialog.get_by_role("button", name=button).click()
+        expect(dialog).to_have_count(0)
+    assert "Late" not in admin.topics()
+
+
+def test_a_busy_topic_can_be_deleted(page, cluster, admin):
+    backlog(cluster, "Busy", "eager", 0)
+    name_server, ended = cluster.settings.name_server, threading.Event()
+
+    def keep_sending():
+        with sync.Producer("shop", name_server) as producer, suppress(ClientError):
+            while not ended.wait(0.002):
+                producer.send("Busy", "x")
+
+    with sync.Consumer("eager", "Busy", name_server) as worker:
+        threads = [threading.Thread(target=job) for job in (keep_sending, lambda: list(worker))]
+        for thread in threads:
+            thread.start()
+        try:
+            visit(page, "/topic?name=Busy")
+            dialog = open_dialog(page, "Delete")
+            for _ in range(8):
+                with page.expect_response(re.compile(r"\d/topic/delete$")) as answer:
+                    dialog.get_by_role("button", name="Delete").click()
+                if answer.value.ok:
+                    break
+            expect(page.get_by_role("heading", level=1)).to_have_text("Topics")
+        finally:
+            ended.set()
+    for thread in threads:
+        thread.join()
+
+
+def test_leases_are_counted_as_what_happens_to_them(page, cluster):
+    backlog(cluster, "Jobs", "pool", 6)
+    with sync.SimpleConsumer("pool", "Jobs", cluster.settings.name_server) as worker:
+        held = []
+        while len(held) < 6:
+            held += worker.receive(6, timeout=10, invisible=600)
+        send(cluster, "Jobs", map(str, range(6, 106)))
+        visit(page, "/consumer?group=pool")
+        dialog = open_dialog(page, "Skip backlog")
+        expect(dialog.get_by_role("listitem")).to_have_text(
+            [
+                "pool loses 100 unfinished messages of Jobs.",
+                "pool still gets the retries of at most 6 messages.",
+            ]
+        )
+        dialog.get_by_role("button", name="Skip backlog").click()
+        expect(dialog).to_have_count(0)
+        for message in held:
+            worker.change_invisible(message, 0)
+        assert received(worker) == list(range(6))
+
+
+def test_a_reset_behind_a_filter_gives_a_bound(page, cluster):
+    backlog(cluster, "Tagged", "picky", 0)
+    for tag, numbers in (("a", range(10)), ("b", range(10, 20))):
+        send(cluster, "Tagged", map(str, numbers), tag=tag)
+    with sync.SimpleConsumer("picky", {"Tagged": "a"}, cluster.settings.name_server) as worker:
+        assert received(worker) == list(range(10))
+        visit(page, "/consumer?group=picky")
+        dialog = open_dialog(page, "Reset offset", Continue="2020-01-01T00:00")
+        expect(dialog).to_contain_text("picky gets at most 20 messages of Tagged again.")
+        dialog.get_by_role("button", name="Reset offset").click()
+        expect(dialog).to_have_count(0)
+        assert received(worker) == list(range(10))
+
+
+def test_delayed_messages_and_redelivered_letters_are_named(page, cluster, admin):
+    backlog(cluster, "Timers", "clock", 9)
+    reject_all(cluster, "Timers", "clock")
+    assert admin.replay_dead_letters("clock") == 9
+    send(cluster, "Timers", ["x"] * 25, delay=600)
+    visit(page, "/topic?name=Timers")
+    dialog = open_dialog(page, "Delete")
+    expect(dialog).to_contain_text("This drops any delayed messages of Timers")
+    expect(dialog).to_contain_text(re.compile("clock loses (at most )?9 unfinished messages"))
+
+    loss = "clock loses 9 unfinished messages of %RETRY%clock_Timers."
+    visit(page, "/topic?name=%25RETRY%25clock_Timers")
+    expect(open_dialog(page, "Delete")).to_contain_text(loss)
+    visit(page, "/consumer?group=clock")
+    card_of(page, "%RETRY%clock_Timers").get_by_role("button", name="Skip backlog").first.click()
+    expect(dialog.get_by_role("listitem")).to_have_text([loss])
+    expect(dialog).not_to_contain_text("still")
+
+
+def test_redelivered_letters_are_known_after_a_restart(cluster, admin, tmp_path):
     backlog(cluster, "Burst", "strict", 130)
+    reject_all(cluster, "Burst", "strict")
+    with dashboard(cluster, tmp_path) as page:
+        visit(page, "/messages?topic=Burst")
+        page.locator("td a").first.click()
+        expect(page.get_by_role("row", name="strict")).to_contain_text("Dead letter")
+        check_layout(page, tmp_path / "message")
+        visit(page, "/dead-letters?group=strict")
+        expect(page.get_by_text("Not redelivered: 130")).to_be_visible()
+        press(page, "Redeliver all")
+        expect(page.locator("#toasts")).to_contain_text("Messages redelivered: 130.")
+    with dashboard(cluster, tmp_path) as page:
+        visit(page, "/dead-letters")
+        cells = page.get_by_role("row", name="strict").get_by_role("cell")
+        assert cells.all_inner_texts()[1:3] == ["130", "0"]
+        page.get_by_role("link", name="strict").click()
+        for count in (50, 50, 30):
+            expect(page.get_by_text("Redelivered", exact=True)).to_have_count(count)
+            expect(page.get_by_role("button", name="Redeliver all")).to_have_count(0)
+            if count == 50:
+                page.get_by_role("link", name="Next").click()
+        check_layout(page, tmp_path / "letters")
+    assert admin.replay_dead_letters("strict") == 0
+    with sync.SimpleConsumer("strict", "Burst", cluster.settings.name_server) as worker:
+        assert received(worker) == list(range(130))
 
-    def reject(_message):
-        raise Reject("wrong")
 
-    with sync.SimpleConsumer("strict", "Burst", cluster.settings.name_server) as consumer:
-        worker = threading.Thread(target=consumer.run, args=(reject,))
-        worker.start()
-        wait_until(lambda: lag(admin, "strict", "Burst") == 0, 60, "the dead letters")
-    worker.join()
-    visit(page, "/messages?topic=Burst")
-    page.locator("td a").first.click()
-    expect(page.get_by_role("row", name="strict")).to_contain_text("Dead letter")
-    check_layout(page, tmp_path / "message")
-    visit(page, "/dead-letters?group=strict")
-    for count in (50, 50, 30):
-        press(page, f"Redeliver all shown ({count})")
-        expect(page.get_by_text("Redelivered", exact=True)).to_have_count(count)
-        expect(page.get_by_role("button", name="Redeliver all shown")).to_have_count(0)
-        if count == 50:
-            page.get_by_role("link", name="Next").click()
-    check_layout(page, tmp_path / "letters")
-    with sync.SimpleConsumer("strict", "Burst", cluster.settings.name_server) as consumer:
-        bodies = []
-        while found := consumer.receive(32, timeout=5):
-            bodies += [int(message.body) for message in found]
-    assert sorted(bodies) == list(range(130))
+def test_two_operators_redeliver_each_letter_once(page, cluster, tmp_path):
+    backlog(cluster, "Twice", "shared", 50)
+    reject_all(cluster, "Twice", "shared")
+    with running_dashboard(cluster, tmp_path) as url:
+        pages = [page, page.context.browser.new_page(base_url=url)]
+        pages[1].goto(url)
+        for one in pages:
+            visit(one, "/dead-letters?group=shared")
+            open_dialog(one, "Redeliver all")
+        at_ms = wall_ms() + 1000
+        for one in pages:
+            one.locator("dialog[open] .buttons > :last-child").evaluate(
+                "(button, at) => void setTimeout(() => button.click(), at - Date.now())", at_ms
+            )
+        assert sorted(one.locator("#toasts p").inner_text() for one in pages) == [
+            "Messages redelivered: 50.",
+            "Nothing was sent: all dead letters have been redelivered already.",
+        ]
+    with sync.SimpleConsumer("shared", "Twice", cluster.settings.name_server) as worker:
+        assert received(worker) == list(range(50))
+
+
+def test_the_pages_of_users_say_that_accounts_are_off(page):
+    off = "Accounts are off at RaftNode00"
+    visit(page, "/users")
+    expect(page.locator(".notice")).to_contain_text(off)
+    press(page, "Create user", User="anna", Password="typed-password")
+    expect(page.locator(".notice")).to_contain_text(off)
+    dialog = open_dialog(page, "Disable")
+    expect(dialog).to_contain_text(off)
+    expect(dialog).not_to_contain_text("reject")
+    visit(page, "/users")
+    dialog = open_dialog(page, "Create user", User="anna", Password="typed-password")
+    expect(refusal(dialog)).to_contain_text("The user anna exists")
+
+
+def test_a_stopped_group_shows_its_bytes_and_its_ban(page, cluster):
+    backlog(cluster, "Scans", "archivist", 0)
+    send(cluster, "Scans", [Random(n).randbytes(100 << 10) for n in range(30)])
+    visit(page, "/consumer?group=archivist")
+    expect(RaftPage(page, cluster).figure("Held on disk")).to_have_text("2.9 MB")
+    dialog = open_dialog(page, "Change")
+    dialog.get_by_label("State").select_option("false")
+    dialog.get_by_role("button", name="Change", exact=True).click()
+    expect(page.get_by_text("This consumer group may not consume.")).to_be_visible()
+
+
+def test_searches_say_why_they_find_nothing(page, cluster, admin):
+    for topic in ("Here", "There"):
+        admin.create_topic(topic, queues=1)
+    with sync.Producer("shop", cluster.settings.name_server) as producer:
+        sent = producer.send("Here", "wanted")
+        visit(page, "/producers?q=nobody")
+        expect(page.get_by_text("Nothing contains")).to_be_visible()
+    for text in (sent.msg_id, sent.offset_msg_id):
+        visit(page, f"/messages?by=id&topic=Here&q={text.lower()}")
+        expect(page.get_by_role("cell", name="wanted")).to_be_visible()
+    visit(page, f"/messages?by=id&topic=There&q={sent.offset_msg_id}")
+    expect(page.get_by_text("This message is stored in the topic Here")).to_be_visible()
+    visit(page, "/messages?topic=Heer")
+    expect(page.get_by_text("There is no topic Heer")).to_be_visible()
+
+
+def test_a_form_names_the_end_of_the_dashboard(cluster, tmp_path):
+    with browser_page([]) as page:
+        with running_dashboard(cluster, tmp_path) as url:
+            page.goto(f"{url}/topics")
+            dialog = open_dialog(page, "New topic", Topic="Never")
+        expect(refusal(dialog)).to_contain_text("The dashboard does not respond")
 
 
 def test_a_dialog_names_retries_and_the_members_that_ignore_a_limit(page, cluster, admin):
@@ -213,10 +351,14 @@ def test_a_dialog_names_retries_and_the_members_that_ignore_a_limit(page, cluste
         dialog = open_dialog(page, "Change", Retries="1")
         expect(dialog).to_contain_text("they keep their own number of retries: 127.0.0.1@")
         cancel(dialog)
-        expect(dialog := open_dialog(page, "Delete")).to_contain_text("1 connected members")
+        expect(dialog := open_dialog(page, "Delete")).to_contain_text("1 connected member,")
         cancel(dialog)
     worker.join()
-    expect(open_dialog(page, "Skip backlog")).to_contain_text("wait for a retry still come")
+    for topic in ("Mails", "%RETRY%mailer"):
+        card_of(page, topic).get_by_role("button", name="Skip backlog").first.click()
+        effects = dialog.get_by_role("listitem")
+        expect(effects).to_have_text(["mailer still gets the retries of 6 messages."])
+        cancel(dialog)
 
 
 def test_an_action_after_the_end_of_a_login_leads_to_the_next_one(cluster, admin, tmp_path):
@@ -286,6 +428,37 @@ def test_nothing_is_changed_while_a_broker_group_is_down(tmp_path):
             assert lag(admin, "stock", "Orders") == 16
             assert {one.queues for one in admin.settings("Orders").values()} == {4}
             assert "Half" not in admin.topics()
+
+
+def test_a_dashboard_that_starts_during_an_outage_knows_of_it(tmp_path):
+    settings = on_free_ports(tmp_path / "cluster", "two-groups")
+    with Cluster(settings) as cluster, sync.Admin(settings.name_server) as admin:
+        backlog(cluster, "Orders", "stock", 16)
+        reject_all(cluster, "Orders", "stock")
+        send(cluster, "Orders", map(str, range(40)))
+        cluster.kill(cluster.members("RaftNode01"))
+        foreign = {"STORE_ROOT": str(tmp_path / "empty"), "NAMESRV_ADDR": settings.name_server}
+        for variables, brokers in (({}, "3 / 6"), (foreign, "3 / ≥ 4")):
+            with dashboard(cluster, tmp_path, **variables) as page:
+                expect(page.locator(".notice.bad")).to_contain_text("RaftNode01")
+                expect(RaftPage(page, cluster).figure("Brokers")).to_have_text(brokers)
+                visit(page, "/consumers")
+                expect(page.get_by_role("row", name="stock")).to_contain_text("≥ 20")
+                for path, button, fields in (
+                    ("/consumer?group=stock", "Delete", {}),
+                    ("/dead-letters?group=stock", "Delete all", {}),
+                    ("/topics", "New topic", {"Topic": "Half"}),
+                ):
+                    visit(page, path)
+                    expect(refusal(open_dialog(page, button, **fields))).to_contain_text(
+                        "cannot be reached: RaftNode01"
+                    )
+                visit(page, "/raft")
+                expect(page.locator(".card").last.locator(".notice.bad")).to_be_visible()
+                page.screenshot(path=tmp_path / f"raft-{len(variables)}.png", full_page=True)
+        cluster.start()
+        assert lag(admin, "stock", "Orders") == 40
+        assert len(admin.dead_letters("stock")) == 16
 
 
 def test_refused_keys_do_not_look_like_a_dead_cluster(tmp_path):

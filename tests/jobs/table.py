@@ -54,6 +54,7 @@ _ALONE = {
     "tests/interop/test_java_failover.py",
     "tests/chaos/test_silent_hosts.py",
     "tests/drill/test_production.py",
+    "tests/drill/test_raft_outages.py",
     "tests/drill/test_raft_page.py",
 }
 # Files that would take over ten minutes -> the number of jobs that share the other tests.

@@ -5,8 +5,6 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
-from datetime import date, datetime
-from typing import Literal
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
@@ -83,14 +81,17 @@ async def cluster(ask: Ask) -> Page:
     brokers = [broker for group in groups.values() for broker in group]
     running = [broker for broker in brokers if broker.role != DOWN]
     stored, delivered = [b.info.stored for b in running], [b.info.delivered for b in running]
+    unseen = len(watch.unseen())
+    all_brokers = f"≥ {len(brokers) + unseen}" if unseen else len(brokers)
+    all_groups = len(groups) + unseen
     figures = [
         Figure(t("rate_in"), _rate(*stored), t("per_second")),
         Figure(t("rate_out"), _rate(*delivered), t("per_second")),
-        _day(ask, brokers, "stored"),
-        _day(ask, brokers, "delivered"),
-        Figure(t("brokers"), f"{len(running)} / {len(brokers)}", t("running"),
-               "good" if len(running) == len(brokers) else "bad"),
-        Figure(t("groups"), f"{len(groups) - len(leaderless)} / {len(groups)}", t("with_leader"),
+        _day(ask, "stored_today", [b.info.stored for b in brokers]),
+        _day(ask, "delivered_today", [b.info.delivered for b in brokers]),
+        Figure(t("brokers"), f"{len(running)} / {all_brokers}", t("running"),
+               "good" if len(running) == all_brokers else "bad"),
+        Figure(t("groups"), f"{all_groups - len(leaderless)} / {all_groups}", t("with_leader"),
                "bad" if leaderless else "warn" if slow else "good"),
         consumers,
     ]  # fmt: skip
@@ -170,19 +171,10 @@ def _rate(*traffic: Traffic) -> str:
     return rate(sum(one.per_second or 0 for one in traffic))
 
 
-def _day(ask: Ask, brokers: list[Broker], kind: Literal["stored", "delivered"]) -> Figure:
-    """Add up the counts, with those of ended processes: a failover must not look like a loss."""
-    by_age: Counter[int] = Counter()
-    for run in (run for b in brokers if b.responded_ms for run in (*b.ended_runs, b.run)):
-        age = (_date(wall_ms()) - _date(run.responded_ms)).days
-        traffic = run.stored if kind == "stored" else run.delivered
-        by_age.update({age: traffic.today, age + 1: traffic.yesterday})
-    label = ask.t("stored_today" if kind == "stored" else "delivered_today")
-    return Figure(label, by_age[0], ask.t("yesterday_count", count=f"{by_age[1]:,}"))
-
-
-def _date(at_ms: int) -> date:
-    return datetime.fromtimestamp(at_ms / 1000).astimezone().date()
+def _day(ask: Ask, label: str, traffic: list[Traffic]) -> Figure:
+    """Add up the column of the brokers' table."""
+    note = ask.t("yesterday_count", count=f"{sum(one.yesterday for one in traffic):,}")
+    return Figure(ask.t(label), sum(one.today for one in traffic), note)
 
 
 def _row(ask: Ask, broker: Broker) -> list[object]:

@@ -12,10 +12,11 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.connections import connected_consumers, running_info
-from ledgermq.client.admin.health import group_health
+from ledgermq.client.admin.groups import group_settings
+from ledgermq.client.admin.health import group_health, held_bytes
 from ledgermq.client.result import MessageQueue
 from ledgermq.dashboard.acting import require_group
-from ledgermq.dashboard.formats import NOTHING, moment
+from ledgermq.dashboard.formats import NOTHING, moment, size
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (
     Card,
@@ -26,6 +27,7 @@ from ledgermq.dashboard.view import (
     Figure,
     Figures,
     Link,
+    Notice,
     Page,
     Search,
     Table,
@@ -50,11 +52,12 @@ _MEMBERS_S = 2.0
 async def consumer(ask: Ask) -> Page:
     """Show the state, its causes, the queues and the members."""
     t, group = ask.t, ask.value("group")
-    queues, members, health, stuck = await asyncio.gather(
+    queues, members, health, stuck, settings = await asyncio.gather(
         ask.admin.lag(group),
         connected_consumers(ask.session, group),
         group_health(ask.session, group),
         ask.admin.stuck_keys(group),
+        group_settings(ask.session, group),
     )
     clients = members.connection_set if members else []
     if not (queues or clients):
@@ -71,12 +74,13 @@ async def consumer(ask: Ask) -> Page:
         Figure(t("lag_time"), lag_time(health), t("lag_time_hint")),
         Figure(t("in_flight"), ask.total(sum(q.in_flight for q in queues)), t("in_flight_hint")),
         Figure(t("members"), len(clients), t("connected"), "good" if members else "warn"),
-        Figure(t("mode"), *mode),
+        Figure(t("mode"), *mode) if clients or not lag else await _held(ask, group),
     ]  # fmt: skip
     chart = Chart({t("behind"): list(ask.watch.lags.get(group, ()))}, wall_ms())
     return Page(
         group,
         [
+            *([Notice(t("consuming_off"))] if settings and not settings.consume_enable else []),
             Figures(figures),
             *stuck_key_cards(ask, group, stuck),
             *finding_cards(ask, health),
@@ -85,9 +89,16 @@ async def consumer(ask: Ask) -> Page:
             *_topics(ask, group, queues, infos),
             Card(t("members"), _members(ask, chosen, infos)),
         ],
-        await group_forms(ask, group) if ask.operates else [],
+        group_forms(ask, group, settings) if ask.operates else [],
         above=Link(t("consumers"), "/consumers"),
     )
+
+
+async def _held(ask: Ask, group: str) -> Figure:
+    """Return the disk space that a stopped group keeps from retention."""
+    held = None if ask.watch.missing() else await held_bytes(ask.session, group)
+    text = ask.t("state_unknown") if held is None else size(held)
+    return Figure(ask.t("held_bytes"), text, ask.t("held_bytes_hint"))
 
 
 def _search(ask: Ask, group: str, is_long: bool) -> Iterable[Search]:

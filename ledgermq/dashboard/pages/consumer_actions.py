@@ -12,6 +12,7 @@ from ledgermq.dashboard.acting import counted, require_all_groups, require_group
 from ledgermq.dashboard.formats import in_zone, zone_name
 from ledgermq.dashboard.routes import Ask, Done, Preview, action, preview
 from ledgermq.dashboard.view import Field, Form, hidden
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 
 from .messages import time_of
 
@@ -31,12 +32,12 @@ def topic_forms(ask: Ask, group: str, topic: str) -> list[Form]:
     ]
 
 
-async def group_forms(ask: Ask, group: str) -> list[Form]:
+def group_forms(ask: Ask, group: str, found: SubscriptionGroupConfig | None) -> list[Form]:
     """Return the buttons of a group."""
     t, of = ask.t, hidden(group=group)
     hint = t("delete_group_hint", name=group)
     forms = [Form(t("delete"), "/consumer/delete", of, hint, danger=True)]
-    if found := await group_settings(ask.session, group):
+    if found:
         enabled = {"true": t("may_consume"), "false": t("may_not_consume")}
         fields = [
             Field("retries", t("retries"), found.retry_max_times, "number", hint=t("retries_hint")),

@@ -1,16 +1,16 @@
 """Messages that consumers have failed to process too often, by consumer group."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
 
 from ledgermq.client.admin.dead_letters import DeadLetter
-from ledgermq.client.admin.messages import Place, message_at, place_of
-from ledgermq.client.admin.replay import replayed_before
+from ledgermq.client.admin.messages import place_of
+from ledgermq.client.admin.replay import unreplayed_offsets
 from ledgermq.client.admin.session import TopicMissingError
-from ledgermq.client.admin.session_reads import ReadRange, rank_of, read_messages, readable_queues
+from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.admin.topics import topic_offsets
 from ledgermq.client.errors import ClientError
 from ledgermq.dashboard.acting import require_group
@@ -36,7 +36,8 @@ from ledgermq.remoting.names import DLQ_PREFIX, TOOLS_GROUP
 
 from .messages import excerpt, keys_text, page_by_time, time_range, times
 
-_MOST_MARKS = 100_000
+# By broker name and queue id, the offsets of the letters that are not redelivered.
+_Waiting = Mapping[tuple[str, int], range]
 
 
 @page("/dead-letters", every_s=3.0)
@@ -50,7 +51,7 @@ async def dead_letters(ask: Ask) -> Page:
     shown, pager = ask.page_of("/dead-letters", found)
     rows = await asyncio.gather(*(_row(ask, name) for name in shown))
     columns = [Column(t("consumer_group")), Column(t("messages"), right=True),
-               Column(t("last_message"))]  # fmt: skip
+               Column(t("not_redelivered"), right=True), Column(t("last_message"))]  # fmt: skip
     empty = Empty(t("no_dead_letters"), t("no_dead_letters_next"))
     table = Card(t("dead_letters"), [Table(columns, rows, _empty(ask, empty)), pager])
     return Page(t("dead_letters"), [ask.search(t("search_groups")), table], lead=t("dead_lead"))
@@ -58,9 +59,11 @@ async def dead_letters(ask: Ask) -> Page:
 
 async def _row(ask: Ask, group: str) -> list[object]:
     offsets = (await topic_offsets(ask.session, DLQ_PREFIX + group)).values()
+    waiting = await _waiting(ask, group)
     return [
         Link(group, url("/dead-letters", group=group)),
         ask.total(sum(o.max_offset - o.min_offset for o in offsets)),
+        _count(ask, waiting),
         moment(max((o.last_update_timestamp for o in offsets), default=0)),
     ]
 
@@ -69,36 +72,35 @@ async def _of_group(ask: Ask, group: str) -> Page:
     t, found, pager = ask.t, list[MessageExt](), Pager("")
     with suppress(TopicMissingError):  # the first dead letter creates the topic
         found, pager = await page_by_time(ask, "/dead-letters", DLQ_PREFIX + group)
-    waiting = await _not_redelivered(ask, group, found)
+    waiting = await _waiting(ask, group)
+    note = t("not_redelivered_count", count=_count(ask, waiting))
     search = Search([Field("group", value=group, kind="hidden"), *times(ask)])
     export = Link(t("export"), url("/dead-letters/export", **ask.values))
     return Page(
         group,
-        [search, Card(t("dead_letters"), [_table(ask, found, waiting), pager])],
+        [search, Card(t("dead_letters"), [_table(ask, found, waiting), pager], note=note)],
         [export, *(_forms(ask, group, waiting) if ask.operates and found else [])],
         above=Link(t("dead_letters"), "/dead-letters"),
     )
 
 
-async def _not_redelivered(ask: Ask, group: str, found: Sequence[MessageExt]) -> list[MessageExt]:
-    """Brokers store only up to where all letters are replayed; the dashboard knows its own too."""
-    firsts: dict[tuple[str, int], int] = {}
+async def _waiting(ask: Ask, group: str) -> _Waiting | None:
+    """Return what the brokers have recorded; None if that is unknown."""
     with suppress(ClientError):
-        firsts = await replayed_before(ask.session, group)
-    return [
-        m
-        for m in found
-        if m.queue_offset >= firsts.get((m.broker_name, m.queue_id), 0)
-        and (group, rank_of(m)) not in ask.watch.redelivered
-    ]
+        return await unreplayed_offsets(ask.session, group)
+    return None
 
 
-def _table(ask: Ask, found: Sequence[MessageExt], waiting: Sequence[MessageExt]) -> Table:
-    t, ranks = ask.t, set(map(rank_of, waiting))
-    rows = []
+def _count(ask: Ask, waiting: _Waiting | None) -> int | str:
+    return ask.t("state_unknown") if waiting is None else ask.total(sum(map(len, waiting.values())))
+
+
+def _table(ask: Ask, found: Sequence[MessageExt], waiting: _Waiting | None) -> Table:
+    t, rows = ask.t, []
     for m in found:
         letter, place = DeadLetter(m), url("/message", **place_of(m)._asdict())
-        mark = [] if rank_of(m) in ranks else [Badge(t("redelivered"), "good")]
+        first = (waiting or {}).get((m.broker_name, m.queue_id), range(0)).start
+        mark = [Badge(t("redelivered"), "good")] if m.queue_offset < first else []
         rows.append([[Link(moment(m.store_timestamp_ms), place), *mark], letter.topic, m.tag,
                      keys_text(m), excerpt(m.body), letter.error, letter.attempts])  # fmt: skip
     names = ("stored", "original_topic", "tag", "keys", "body", "last_error")
@@ -110,37 +112,22 @@ def _empty(ask: Ask, usual: Empty) -> Empty:
     return Empty(ask.t("state_unknown")) if ask.watch.missing() else usual
 
 
-def _forms(ask: Ask, group: str, waiting: Sequence[MessageExt]) -> list[Form]:
+def _forms(ask: Ask, group: str, waiting: _Waiting | None) -> list[Form]:
     t = ask.t
-    places = " ".join(f"{m.broker_name}:{m.queue_id}:{m.queue_offset}" for m in waiting)
-    again = Form(t("deliver_shown", count=len(waiting)), "/dead-letters/deliver",
-                 hidden(group=group, places=places), t("deliver_hint"))  # fmt: skip
+    again = Form(t("deliver_all"), "/dead-letters/deliver", hidden(group=group),
+                 t("deliver_all_hint"))  # fmt: skip
     delete = Form(t("delete_all"), "/dead-letters/delete", hidden(name=DLQ_PREFIX + group),
                   t("delete_dead_hint"), danger=True)  # fmt: skip
-    return [again, delete] if waiting else [delete]
+    return [again, delete] if waiting is None or any(waiting.values()) else [delete]
 
 
 @action("/dead-letters/deliver")
 async def deliver(ask: Ask) -> Done:
-    """Redeliver the dead letters that a page has shown, unless that has happened meanwhile."""
-    group, found = ask.value("group"), []
-    for broker, queue, offset in (text.rsplit(":", 2) for text in ask.value("places").split()):
-        place = Place(DLQ_PREFIX + group, broker, int(queue), int(offset))
-        found.append(await message_at(ask.session, place))
-    ids = await redeliver(ask, group, await _not_redelivered(ask, group, found))
-    return Done(ask.t("delivered", count=len(ids)))
-
-
-async def redeliver(ask: Ask, group: str, letters: Sequence[MessageExt]) -> list[str]:
-    """Send copies, the oldest first, and mark each letter; return the ids of the copies."""
+    """Redeliver the dead letters that are not redelivered yet."""
+    group = ask.value("group")
     await require_group(ask, group)
-    ids, marks = list[str](), ask.watch.redelivered
-    for letter in sorted(letters, key=rank_of):
-        ids += await ask.admin.redeliver(DeadLetter(letter))
-        marks[group, rank_of(letter)] = None
-        if len(marks) > _MOST_MARKS:
-            marks.popitem(last=False)
-    return ids
+    count = await ask.admin.replay_dead_letters(group)
+    return Done(ask.t("delivered", count=f"{count:,}") if count else ask.t("delivered_before"))
 
 
 # --- export ---------------------------------------------------------------------------------------

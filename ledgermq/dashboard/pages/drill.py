@@ -1,5 +1,6 @@
 """Buttons that break and repair a cluster on this machine, and the counts of its load."""
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.drill import SLOW_MS, DrillState, LoadState
 from ledgermq.dashboard.routes import Ask, Done, action
@@ -11,7 +12,7 @@ _OF_PROCESS = {
     "paused": ("kill", "resume"),
     "ended": ("start",),
 }
-_OF_LOAD = {"runs": ("stop_load",), "checks": (), "ended": ("load",)}
+_OF_LOAD = {"runs": ("stop_load",), "checks": ("stop_load",), "ended": ("load",)}
 _OF_NETWORK = ("isolate", "cut", "slow")
 
 
@@ -75,14 +76,19 @@ def _verdict(ask: Ask, load: LoadState) -> tuple[str, Tone]:
         return t(f"load_state_{load.state}"), "plain"
     if awaited or not load.acknowledged:
         return t("load_not_checked", count=f"{awaited:,}") if awaited else t("load_empty"), "warn"
+    if load.untested:
+        return t("load_untested", groups=", ".join(load.untested)), "warn"
     return t("load_nothing_lost"), "good"
 
 
 def repair_buttons(ask: Ask, group: str) -> list[Form]:
     """Return the buttons that end the faults of a local broker group."""
     state = ask.watch.drill_state
-    if state is None or not ask.operates or state.is_adding_proxies:
+    if state is None or not ask.operates:
         return []
+    if state.toxiproxy in {"paused", "ended"}:
+        text = ask.t(f"repair_toxiproxy_{state.toxiproxy}")
+        return [Form(text, "/raft/drill", hidden(what="repair_toxiproxy"))]
     nodes = {address: node for address, node in state.nodes.items() if node.group == group}
     found = [
         Form(
@@ -91,12 +97,30 @@ def repair_buttons(ask: Ask, group: str) -> list[Form]:
             hidden(what="start", address=address),
         )
         for address, node in nodes.items()
-        if node.state == "ended"
+        if node.state == "ended" and not node.is_restarting
     ]
     is_paused = any(node.state == "paused" for node in nodes.values())
     if is_paused or any(pair & nodes.keys() for pair in (*state.cuts, *state.delays_ms)):
-        found.append(Form(ask.t("repair_by_heal"), "/raft/drill", hidden(what="heal")))
+        fields = hidden(what="heal", address=next(iter(nodes)))
+        found.append(Form(ask.t("repair_by_heal"), "/raft/drill", fields))
     return found
+
+
+def _is_possible(state: DrillState, what: str, address: str, other: str) -> bool:
+    if what == "repair_toxiproxy":
+        return state.toxiproxy in {"paused", "ended"}
+    return what in _choices(state, address, other) or (what == "heal" and address in state.nodes)
+
+
+def _check_network(ask: Ask, state: DrillState) -> None:
+    """Name the usual obstacles of a network fault in the user's language."""
+    if state.toxiproxy in {"paused", "ended"}:
+        raise AdminError(ask.t(f"toxiproxy_{state.toxiproxy}"), ask.t("drill_refused_next"))
+    away = [f"{one.group} {one.node}" for one in state.nodes.values() if one.state != "runs"]
+    if away and not state.toxiproxy:
+        raise AdminError(
+            ask.t("drill_needs_all"), ask.t("drill_needs_all_next", nodes=", ".join(away))
+        )
 
 
 @action("/raft/drill")
@@ -104,9 +128,14 @@ async def drill(ask: Ask) -> Done:
     """Do it."""
     what, address, other = ask.value("what"), ask.value("address"), ask.value("other")
     state = await ask.watch.look_at_drill()
-    if not ask.drill or not state or what not in _choices(state, address, other):
+    if not ask.drill or not state or not _is_possible(state, what, address, other):
         raise AdminError(ask.t("drill_refused"), ask.t("drill_refused_next"))
-    await ask.drill.do(what, address, other)
+    if what in _OF_NETWORK:
+        _check_network(ask, state)
+    try:
+        await ask.drill.do(what, address, other)
+    except LedgerMQError as e:
+        raise AdminError(ask.t("drill_failed"), str(e)) from e
     await ask.watch.look_at_drill()
     names = [state.nodes[end].node or end for end in (address, other) if end]
     return Done(ask.t(f"drill_{what}_done", node=" \N{EN DASH} ".join(names), ms=SLOW_MS))

@@ -6,12 +6,11 @@ from ledgermq.client.admin.groups import groups_of
 from ledgermq.client.admin.messages import Place, consume_directly, message_at, place_of
 from ledgermq.client.admin.session_sends import send
 from ledgermq.client.errors import AdminError
+from ledgermq.dashboard.acting import require_group
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Field, Form, hidden
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.names import DLQ_PREFIX
-
-from .dead_letters import redeliver
 
 
 def place_in(ask: Ask) -> Place:
@@ -51,8 +50,9 @@ async def send_again(ask: Ask) -> Done:
 @action("/message/deliver")
 async def deliver_again(ask: Ask) -> Done:
     """Give a dead letter back to its consumer group."""
-    message = await message_at(ask.session, place_in(ask))
-    [msg_id] = await redeliver(ask, DeadLetter(message).group, [message])
+    letter = DeadLetter(await message_at(ask.session, place_in(ask)))
+    await require_group(ask, letter.group)
+    [msg_id] = await ask.admin.redeliver(letter)
     return Done(ask.t("message_sent", id=msg_id))
 
 

@@ -49,6 +49,8 @@ async def messages(ask: Ask) -> Page:
     search = Search(fields, {way: t(f"by_{way}") for way in _WAYS}, "by", way)
     if topic not in names:
         empty = Empty(t("choose_topic"), t("choose_topic_next"))
+        if topic:
+            empty = Empty(t("no_such_topic", name=topic), t("no_such_topic_next"))
         return Page(t("messages"), [search, Card(t("messages"), [empty])])
     try:
         found, pager = await _find(ask, topic, way)
@@ -69,12 +71,24 @@ async def _find(ask: Ask, topic: str, way: str) -> tuple[Sequence[MessageExt], P
         begin_ms, end_ms = time_range(ask)
         found = await by_key(session, topic, text, _MOST_BY_KEY, begin_ms=begin_ms, end_ms=end_ms)
     elif text:
-        found = await by_key(session, topic, text, ROWS, unique=True)
-        found = found or await by_offset_id(session, text)
+        found = await _by_id(ask, topic, text)
     shown, pager = ask.page_of("/messages", newest_first(found))
     if way == "key" and found and await _is_cut(ask, topic, found):
         pager = replace(pager, text=f"{pager.text}. {ask.t('search_cut')}")
     return shown, pager
+
+
+async def _by_id(ask: Ask, topic: str, text: str) -> list[MessageExt]:
+    """Return the messages with an id of a producer or of a broker; most ids are in upper case."""
+    for spelling in dict.fromkeys((text, text.upper())):
+        if found := await by_key(ask.session, topic, spelling, ROWS, unique=True):
+            return found
+    found = await by_offset_id(ask.session, text)
+    if found and found[0].topic != topic:
+        raise AdminError(
+            ask.t("id_of_other_topic", name=found[0].topic), ask.t("id_of_other_topic_next")
+        )
+    return found
 
 
 async def _is_cut(ask: Ask, topic: str, found: Sequence[MessageExt]) -> bool:

@@ -28,6 +28,8 @@ async def producers(ask: Ask) -> Page:
     columns = [Column(t(name)) for name in ("producer_group", "client", "address", "language",
                                             "last_heartbeat")]  # fmt: skip
     empty = Empty(t("no_producers"), t("no_producers_next"))
+    if ask.value("q"):
+        empty = Empty(t("nothing_found", text=ask.value("q")))
     search = ask.search(t("search_producers"))
     return Page(
         t("producers"), [search, Card(t("producers"), [Table(columns, rows, empty), pager])]

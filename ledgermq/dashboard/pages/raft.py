@@ -50,6 +50,9 @@ async def raft(ask: Ask) -> Page:
         if any(broker.in_group for broker in brokers)
     }
     cards = [_group(ask, name, brokers) for name, brokers in groups.items()]
+    for name in ask.watch.unseen():
+        notice = Notice(ask.t("no_leader", groups=name), "bad", ask.t("no_leader_next"))
+        cards.append(Card(name, [notice]))
     empty = Empty(ask.t("no_groups"), ask.t("no_groups_next"), "ledgermq start dledger")
     blocks = [*drill_toolbar(ask), *cards] if cards else [Card(ask.t("groups"), [empty])]
     return Page(ask.t("raft"), blocks, lead=ask.t("raft_lead"))
@@ -73,7 +76,7 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
         tone = "bad"
     figures = [
         Figure(t("leader"), leader.node if leader else t("none"), tone="good" if leader else "bad"),
-        Figure(t("term"), max((b.term for b in brokers), default=0), t("term_hint")),
+        Figure(t("term"), max((b.term for b in brokers), default=0) or None, t("term_hint")),
         Figure(
             t("nodes_in_touch"), f"{len(together)} / {len(voters)}", t("quorum", count=quorum), tone
         ),
@@ -87,12 +90,14 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
     else:
         outlook = t("outlook_works", node=leader.node)
     missing = t("missing", nodes=", ".join(sorted(voters - running))) if voters - running else ""
-    cause = _toxiproxy(ask) or " ".join(filter(None, (partition(ask, name), missing)))
+    cause = " ".join(filter(None, _causes(ask, name, missing)))
     # The notice is always there, so that the buttons below it do not move.
     repairs = repair_buttons(ask, name)
     if len(together) < quorum and not repairs:
         outlook += f" {t('repair_elsewhere')}"
     notice = Notice(cause or outlook, tone, outlook if cause else "", repairs)
+    if (drill := ask.watch.drill_state) and drill.toxiproxy in {"paused", "ended"}:
+        notice = Notice(t(f"toxiproxy_{drill.toxiproxy}"), "bad", buttons=repairs)
     return Card(
         name,
         [
@@ -112,11 +117,11 @@ def _heard_by(story: Story, node: str) -> set[str]:
     return {node, *(end for ends in working if node in ends for end in ends)}
 
 
-def _toxiproxy(ask: Ask) -> str:
-    state = ask.watch.drill_state
-    if state and state.is_adding_proxies:
-        return ask.t("adding_proxies" if state.toxiproxy else "building_proxies")
-    return ask.t("toxiproxy_down") if state and state.toxiproxy == "down" else ""
+def _causes(ask: Ask, group: str, missing: str) -> list[str]:
+    state, found = ask.watch.drill_state, [partition(ask, group), missing]
+    if state and any(node.is_restarting and node.group == group for node in state.nodes.values()):
+        return [ask.t("adding_proxies"), *found]
+    return [*found, ask.t("building_proxies")] if state and state.is_building else found
 
 
 def _last_election(ask: Ask, story: Story) -> Figure:

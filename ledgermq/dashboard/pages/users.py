@@ -1,5 +1,8 @@
 """The users of a cluster, the rules of one user, and the actions that change them."""
 
+import asyncio
+
+from ledgermq.client.admin.brokers import broker_config
 from ledgermq.client.admin.users import UserSettings
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.routes import Ask, Done, Preview, action, page, preview
@@ -13,6 +16,7 @@ from ledgermq.dashboard.view import (
     Field,
     Form,
     Link,
+    Notice,
     Page,
     Table,
     hidden,
@@ -49,7 +53,11 @@ async def users(ask: Ask) -> Page:
     ]
     create = Form(t("create_user"), "/users/create", [*hidden(cluster=cluster), *fields])
     table = Card(t("users"), [Table(columns, rows, empty), pager])
-    return Page(t("users"), [search, table], [create] if ask.operates else [])
+    return Page(
+        t("users"),
+        [*await _unchecked(ask, cluster), search, table],
+        [create] if ask.operates else [],
+    )
 
 
 @page("/user", every_s=5.0)
@@ -69,9 +77,21 @@ async def user(ask: Ask) -> Page:
     )
     facts = Facts(dict(zip((t("type"), t("state")), _badges(ask, settings), strict=True)))
     rules = Card(t("rules"), [table, pager], [_rule_form(ask, of)] if ask.operates else [])
-    buttons = _user_forms(ask, of, settings) if ask.operates else []
+    unchecked = await _unchecked(ask, cluster)
+    buttons = _user_forms(ask, of, settings, unchecked) if ask.operates else []
     above = Link(t("users"), url("/users", kind=cluster))
-    return Page(name, [Card(t("user"), [facts]), rules], buttons, above=above)
+    return Page(name, [*unchecked, Card(t("user"), [facts]), rules], buttons, above=above)
+
+
+async def _unchecked(ask: Ask, cluster: str | None) -> list[Notice]:
+    """Return a notice if leaders serve requests without checking their user."""
+    leaders = [
+        b for b in ask.watch.brokers.values() if b.leads and cluster in {None, "", b.cluster}
+    ]
+    configs = await asyncio.gather(*(broker_config(ask.session, b.address) for b in leaders))
+    pairs = zip(leaders, configs, strict=True)
+    off = sorted(b.group for b, keys in pairs if keys.get("authenticationEnabled") != "true")
+    return [Notice(ask.t("users_off", groups=", ".join(off)))] if off else []
 
 
 def _cluster(ask: Ask) -> str | None:
@@ -108,14 +128,17 @@ def _type_field(ask: Ask, settings: UserSettings) -> Field:
     return Field("type", ask.t("type"), chosen, "choice", types, ask.t("user_type_hint"))
 
 
-def _user_forms(ask: Ask, of: list[Field], settings: UserSettings) -> list[Form]:
+def _user_forms(
+    ask: Ask, of: list[Field], settings: UserSettings, unchecked: list[Notice]
+) -> list[Form]:
     t = ask.t
     password = Field(
         "password", t("password"), kind="password", hint=t("password_hint"), required=False
     )
+    hint = unchecked[0].text if unchecked else t("disable_hint")
     return [
         Form(t("change"), "/user/change", [*of, password, _type_field(ask, settings)], edits=True),
-        Form(t("disable"), "/user/disable", of, t("disable_hint"), danger=True)
+        Form(t("disable"), "/user/disable", of, hint, danger=True)
         if settings.enabled
         else Form(t("enable"), "/user/enable", of),
         Form(t("delete"), "/user/delete", of, t("delete_user_hint"), danger=True),
@@ -137,6 +160,8 @@ def _rule_form(ask: Ask, of: list[Field]) -> Form:
 async def create(ask: Ask) -> Done:
     """Create a user."""
     name, cluster, is_super = ask.value("name"), _cluster(ask), ask.value("type") == SUPER
+    if name in await ask.admin.users(cluster=cluster):
+        raise AdminError(ask.t("user_exists", name=name), ask.t("user_exists_next"))
     await ask.admin.create_user(
         name, ask.values.get("password", ""), is_super=is_super, cluster=cluster
     )

@@ -3,18 +3,16 @@
 import asyncio
 import logging
 import threading
-import time
 from contextlib import ExitStack, closing
 
 from ledgermq.base.override import override
 from ledgermq.dashboard.drill import SLOW_MS, Drill, DrillNode, DrillState, LoadState
-from ledgermq.dashboard.watch import POLL_S
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node
-from ledgermq.local.cluster.state import look
+from ledgermq.local.cluster.state import NodeState, look
 from ledgermq.local.errors import WrongArgumentError
 from ledgermq.local.faults import healing, network, signals
-from ledgermq.local.faults.proxying import with_proxies
+from ledgermq.local.faults.proxying import is_restarting, with_proxies
 from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.load import Load
 
@@ -53,21 +51,22 @@ class ClusterDrill(Drill):
             return None
         nodes = {}
         for node in cluster.brokers:
-            each = state.nodes[node.name]
-            word = "runs" if each.works else "paused" if each.is_paused else "ended"
-            member = node.raft_id if node.peers else ""
-            nodes[addresses[node.name]] = DrillNode(node.group, member, word)
+            member, word = node.raft_id if node.peers else "", _word(state.nodes[node.name])
+            nodes[addresses[node.name]] = DrillNode(
+                node.group, member, word, is_restarting(cluster, node)
+            )
         load = None
         if self._load:
             counts = self._load.counts
             figures = counts.acknowledged, counts.received, counts.repeated, counts.lost
-            load = LoadState(self._load_state, *figures, self._load.problem)
+            untested = tuple(group for group in cluster.groups if group not in self._load.tested)
+            load = LoadState(self._load_state, *figures, self._load.problem, untested)
         return DrillState(
             nodes,
             frozenset(frozenset(addresses[name] for name in pair) for pair in state.cuts),
             {frozenset(addresses[n] for n in pair): ms for pair, ms in state.delays_ms.items()},
-            "" if not cluster.toxiproxy else "runs" if state.has_links else "down",
-            self._is_adding_proxies,
+            _word(state.nodes[cluster.toxiproxy.name]) if cluster.toxiproxy else "",
+            self._is_adding_proxies and not cluster.toxiproxy,
             load,
         )
 
@@ -78,7 +77,9 @@ class ClusterDrill(Drill):
     def _do(self, what: str, address: str, other: str) -> None:
         with closing(self._cluster()) as cluster:
             if what == "heal":
-                healing.heal(cluster)
+                healing.heal(cluster, _broker(cluster, address).group if address else "")
+            elif what == "repair_toxiproxy" and (proxy := cluster.toxiproxy):
+                _break_process(cluster, "resume" if cluster.pid(proxy) else "start", proxy)
             elif what == "load":
                 self._start_load(cluster)
             elif what == "stop_load":
@@ -99,8 +100,6 @@ class ClusterDrill(Drill):
         with self._proxying:
             try:
                 proxied = with_proxies(cluster, self._note_proxying, node.group)
-                if self._is_adding_proxies:  # The events must tell the restarts before the fault.
-                    time.sleep(2 * POLL_S)
             finally:
                 self._is_adding_proxies = False
             with closing(proxied):
@@ -133,6 +132,10 @@ class ClusterDrill(Drill):
             if self._load and self._load_state == "runs":
                 self._load_state = "checks"
                 threading.Thread(target=check, args=(self._load,), daemon=True).start()
+
+
+def _word(each: NodeState) -> str:
+    return "runs" if each.works else "paused" if each.is_paused else "ended"
 
 
 def _broker(cluster: Cluster, address: str) -> Node:

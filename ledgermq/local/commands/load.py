@@ -10,6 +10,7 @@ import click
 
 from ledgermq.base.net.addresses import without_password
 from ledgermq.local.cluster import Cluster
+from ledgermq.local.cluster.obstacles import listed
 from ledgermq.local.cluster.state import look
 from ledgermq.local.errors import TrialError
 from ledgermq.tooling.command_line import name_servers_option
@@ -41,7 +42,8 @@ def own_load(cluster: Cluster) -> Iterator[tuple[Load, str]]:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 continue
-            with Load(cluster.settings.name_server, Shape(topic, consumes=True)) as running:
+            shape = Shape(topic, consumes=True, spread=frozenset(cluster.groups))
+            with Load(cluster.settings.name_server, shape) as running:
                 yield running, topic
             return
     raise TrialError(f"{_MAX_LOADS} loads run on this cluster already. End one of them first.")
@@ -66,6 +68,7 @@ def load(name_server: str | None, cluster: str | None) -> None:
     """Send and consume until Ctrl-C, and count the messages; exit with 1 if one is lost."""
     addresses, settings = chosen_name_servers(name_server)
     quiet_clients()
+    untested: list[str] = []
     if addresses and not (is_name_server_of(settings, addresses) and Cluster(settings).running()):
         with own_topic(addresses, TOPIC, cluster) as shape, Load(addresses, shape) as running:
             _run(running, f"{shape.topic} at {without_password(addresses)}")
@@ -73,7 +76,8 @@ def load(name_server: str | None, cluster: str | None) -> None:
     else:
         with own_load(local_cluster_for_load(settings)) as (running, topic):
             _run(running, topic)
-            counts, works = finish(Cluster(stored_settings()), running)
+            counts, works = finish(local := Cluster(stored_settings()), running)
+            untested = sorted(set(local.groups) - running.tested)
     click.echo(_figures(counts))
     if counts.lost:
         raise TrialError(f"{counts.lost:,} acknowledged messages are lost.")
@@ -86,6 +90,8 @@ def load(name_server: str | None, cluster: str | None) -> None:
         )
     if counts.awaited:
         click.echo(f"Not checked: {counts.awaited:,}, because a broker group does not work now.")
+    elif untested:
+        click.echo(f"No load reached {listed(untested)}. The other groups have lost nothing.")
     else:
         click.echo("Nothing is lost.")
 

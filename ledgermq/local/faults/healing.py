@@ -13,11 +13,12 @@ from . import network, signals
 SETTLE_S = 15.0
 
 
-def heal(cluster: Cluster) -> None:
-    """End the faults; dead nodes stay dead, and the user's toxics stay."""
+def heal(cluster: Cluster, group: str = "") -> None:
+    """End the faults of a group, or all; dead nodes stay dead, and the user's toxics stay."""
+    concerned = [*cluster.members(group), cluster.toxiproxy] if group else cluster.nodes
     # The removal of a toxic waits for a receiver that is paused.
-    signals.resume(cluster, cluster.running())
-    network.remove_own_toxics(cluster)
+    signals.resume(cluster, [node for node in cluster.running() if node in concerned])
+    network.remove_own_toxics(cluster, group)
 
 
 def follows(each: NodeState, leader: NodeState, index: int) -> bool:

@@ -151,12 +151,13 @@ def latency(cluster: Cluster, pairs: Pairs, ms: int) -> Fault:
     return Fault(_first_names(pairs), undo)
 
 
-def remove_own_toxics(cluster: Cluster) -> None:
-    """End all partitions and delays; the user's toxics stay."""
-    api = cluster.api()
+def remove_own_toxics(cluster: Cluster, group: str = "") -> None:
+    """End the partitions and delays of a group, or all; the user's toxics stay."""
+    api, members = cluster.api(), [node.name for node in cluster.members(group)]
+    links = {link.name for link in cluster.between(members, members)} if group else cluster.links
     with interrupts_held():
         for name, proxy in (api.proxies() if api else {}).items():
-            for toxic in _own_toxics(proxy) if name in cluster.links else ():
+            for toxic in _own_toxics(proxy) if name in links else ():
                 cluster.links[name].destroy_toxic(toxic["name"])
 
 

@@ -43,6 +43,7 @@ class Shape:
         senders: each sends one message after the other, with `pause_s` between them.
         consumes: a consumer receives the messages; otherwise `Load.check` reads them.
         broker_group: the only one that gets the messages, in its first queue; "" for all.
+        spread: the broker groups that get queues if the topic lacks them.
         key: that of each message.
         body: it returns the body for a number; the caller must then check the messages itself.
     """
@@ -53,6 +54,7 @@ class Shape:
     pause_s: float = 0.02
     consumes: bool = False
     broker_group: str = ""
+    spread: frozenset[str] = frozenset()
     key: str | None = None
     body: Callable[[int], str] | None = None
 
@@ -78,6 +80,7 @@ class Load:
 
     Attributes:
         problem: why the last send has failed; "" after one has succeeded.
+        tested: the broker groups that have acknowledged a message.
     """
 
     def __init__(
@@ -88,6 +91,7 @@ class Load:
         on_arrival: Callable[[], None] = lambda: None,
     ) -> None:
         self.problem, self._on_arrival = "", on_arrival
+        self.tested: frozenset[str] = frozenset()
         self._name_servers, self._shape, self._on_send = name_servers, shape, on_send
         # Earlier loads have left their messages in the topic.
         self._prefix = f"{secrets.token_hex(4)} ".encode()
@@ -174,18 +178,19 @@ class Load:
 
     async def _has_topic(self) -> bool:
         """Whether the topic has queues where they are needed; if not, try to create it."""
-        shape = self._shape
+        shape, is_usable = self._shape, False
         try:
             async with Reader(self._name_servers) as reader:
                 with suppress(TopicNotFound):
-                    queues = await reader.queues(shape.topic)
-                    if any(shape.broker_group in {"", queue.broker_name} for queue in queues):
+                    names = {queue.broker_name for queue in await reader.queues(shape.topic)}
+                    is_usable = any(shape.broker_group in {"", name} for name in names)
+                    if is_usable and shape.spread <= names:
                         return True
             async with Admin(self._name_servers) as admin:
                 await admin.create_topic(shape.topic, queues=shape.queues)
         except LedgerMQError as e:
             self.problem = str(e)
-            return False
+            return is_usable
         return True
 
     async def _send(self, producer: Producer) -> None:
@@ -206,6 +211,8 @@ class Load:
             now_s = time.monotonic()
             if result:
                 self.problem = ""
+                if result.queue.broker_name not in self.tested:
+                    self.tested |= {result.queue.broker_name}
                 tally.acknowledge(number, Place(result.queue, result.queue_offset, now_s))
                 self._pace.acknowledge(sent_s, now_s)
             if self._on_send:

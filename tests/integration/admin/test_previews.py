@@ -5,6 +5,8 @@ import pytest
 from ledgermq import Admin, Producer
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin import previews
+from ledgermq.client.admin.session import Session
+from ledgermq.dashboard.watch import Watch
 from tests.support import until
 from tests.support.brokers import crash
 
@@ -102,3 +104,19 @@ async def test_changes_name_a_dead_broker_group(effects, groups, name_server_app
         f"updateTopicPerm -c {CLUSTER} -t T -p 4",
     ):
         assert DOWN in await effects(line), line
+
+
+async def test_dashboards_miss_a_dead_group_until_it_is_given_up(effects, groups, name_server):
+    async with Session([name_server]) as session, Admin(name_server) as admin:
+        early, late = Watch(session, admin), Watch(session, admin)
+        try:
+            await early.start()
+            await crash(await groups[SECOND].leader())
+            await until(lambda: early.info.lmq_absent)
+            await late.start()
+            await until(lambda: early.missing() == late.missing() == [SECOND])
+            await effects(f"retireGroup -b {SECOND} --lost --yes")
+            await until(lambda: early.missing() == late.missing() == [])
+        finally:
+            await early.close()
+            await late.close()

@@ -223,6 +223,35 @@ async def test_a_refusal_within_a_window_keeps_the_order(where, admin, monkeypat
     assert [copy.body for copy in copies] == bodies
 
 
+async def test_simultaneous_replays_send_each_letter_once(where, admin):
+    bodies, copies = [b"%d" % n for n in range(20)], []
+    await dead_lettered(where, admin, bodies, Reject())
+    async with Admin(where) as other:
+        counts = await asyncio.gather(*(one.replay_dead_letters("cg") for one in (admin, other)))
+    assert sorted(counts) == [0, 20]
+    await drain(Consumer("cg", "T", where, concurrency=1), copies.append)
+    assert [copy.body for copy in copies] == bodies
+
+
+async def test_a_replay_is_refused_until_the_running_one_ends(where, admin, monkeypatch):
+    async def hang(*_):
+        is_sending.set()
+        await asyncio.Event().wait()
+
+    is_sending = asyncio.Event()
+    await dead_lettered(where, admin, [b"1", b"2"], Reject())
+    monkeypatch.setattr(replay, "_LOCK_WAIT_MS", 200)
+    with monkeypatch.context() as patch:
+        patch.setattr(replay, "redeliver", hang)
+        running = asyncio.create_task(admin.replay_dead_letters("cg"))
+        await is_sending.wait()
+    with pytest.raises(AdminError, match="another replay of %DLQ%cg is running"):
+        await admin.replay_dead_letters("cg")
+    running.cancel()
+    await asyncio.wait([running])
+    assert await admin.replay_dead_letters("cg") == 2
+
+
 async def test_simultaneous_copies_have_their_own_ids(where, admin):
     await dead_lettered(where, admin, [b"x"], Reject())
     [letter] = await admin.dead_letters("cg")

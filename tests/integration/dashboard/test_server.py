@@ -423,7 +423,7 @@ async def test_dead_letters_show_topic_key_error_and_attempts(
     cells = [html.unescape(re.sub("<[^>]*>", "", cell).strip()) for cell in cells]
     assert cells[1:] == ["Orders", "late", "Ann 7", "parcel", f"ValueError: {MARKUP}", "2"]
     assert MARKUP not in page
-    assert "Redeliver all shown (1)" in page
+    assert "Not redelivered: 1" in page
 
 
 @pytest.mark.parametrize("retries", [0, 1])
@@ -442,7 +442,7 @@ async def test_a_dead_letter_is_delivered_again_to_a_group_that_pops(
             await until(is_dead)
             page = f"{dashboard.url}/dead-letters"
             token, *_ = re.findall(TOKEN, await text_of(browser, f"{dashboard.url}/topics"))
-            form = {"token": token, "group": "jobs", "places": "RaftNode00:0:0"}
+            form = {"token": token, "group": "jobs"}
             await until(lambda: admin.offsets("%DLQ%jobs"))
             async with browser.post(f"{page}/deliver", data=form) as answer:
                 assert answer.status == 200, await answer.text()
@@ -469,7 +469,7 @@ async def test_a_dead_letter_is_delivered_again_to_a_grpc_group_in_order(
 
             await until(is_dead)
             token, *_ = re.findall(TOKEN, await text_of(browser, f"{dashboard.url}/topics"))
-            form = {"token": token, "group": "GT", "places": "RaftNode00:0:0"}
+            form = {"token": token, "group": "GT"}
             async with browser.post(f"{dashboard.url}/dead-letters/deliver", data=form) as answer:
                 assert answer.status == 200, await answer.text()
         leader = await endpoint.group.leader()

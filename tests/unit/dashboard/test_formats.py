@@ -3,16 +3,11 @@
 import re
 import string
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
-from ledgermq.base.clock import wall_ms
-from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.dashboard import charts
 from ledgermq.dashboard.formats import duration, moment, rate, seconds, size
-from ledgermq.dashboard.history import Broker
-from ledgermq.dashboard.pages.cluster import _day
 from ledgermq.dashboard.texts import LANGUAGES, catalogue, preferred, translator
 
 FOLDER = Path(__file__).resolve().parents[3] / "ledgermq" / "dashboard"
@@ -104,13 +99,7 @@ def test_a_time_without_a_leader_has_tenths(span_ms: int, text: str) -> None:
     assert seconds(span_ms) == text
 
 
-def test_the_total_of_a_day_survives_a_restart() -> None:
-    broker = Broker("c", "g", 0, "127.0.0.1:1")
-    for boot_ms, count in ((1, 90), (1, 97), (2, 3)):
-        table = {
-            "bootTimestamp": boot_ms,
-            "msgPutTotalTodayMorning": 0,
-            "msgPutTotalTodayNow": count,
-        }
-        broker.record(BrokerStatus({key: str(value) for key, value in table.items()}), wall_ms())
-    assert _day(SimpleNamespace(t=translator("en")), [broker], "stored").value == 100
+def test_english_nouns_follow_their_count() -> None:
+    t = translator("en")
+    shown = [t("moved", count=count).split()[-1] for count in (1, 2, 11, "1,001", "at most 1")]
+    assert shown == ["queue.", "queues.", "queues.", "queues.", "queue."]
