@@ -70,7 +70,7 @@ class Profile:
         lines, folder = [], self.path.parent.resolve()
         for key, value in self.values.items():
             text = value
-            if _is_path(key):
+            if is_path(key):
                 text = os.path.relpath(Path(value).parent.resolve() / Path(value).name, folder)
             is_plain = _PLAIN.fullmatch(text) and ": " not in text
             is_plain = is_plain and not (key in (ACCESS_KEY, SECRET_KEY) and _NO_TEXT.match(text))
@@ -83,7 +83,8 @@ def new_password() -> str:
     return f"k{secrets.token_hex(24)}"
 
 
-def _is_path(key: str) -> bool:
+def is_path(key: str) -> bool:
+    """Whether the value of a key of a profile is a path."""
     return key.endswith("Path")
 
 
@@ -112,7 +113,7 @@ def read_profile(path: Path) -> Profile:
             raise CallerError(f"{path}: {key} must be one text. Put its value in quotes")
         try:
             if value:
-                values[key] = str(path.parent / path_of(value)) if _is_path(key) else value
+                values[key] = str(path.parent / path_of(value)) if is_path(key) else value
         except ValueError as e:
             raise CallerError(f"{path}: {key} {e}") from e
     if (ACCESS_KEY in values) != (SECRET_KEY in values):

@@ -52,6 +52,7 @@ nav:
   - Concepts: [concepts.md, guarantees.md, performance.md]
   - Reference:
       [reference/commands.md, reference/deployment.md, reference/deploy-by-hand.md,
+       reference/change-by-hand.md,
        reference/secure-by-hand.md, reference/guarantees.md, reference/python-api.md, reference/raft-api.md,
        config.md, reference/environment.md,
        reference/metrics.md, reference/limits.md, reference/topics.md, reference/python-clients.md,

@@ -23,6 +23,7 @@ from ledgermq.base.net.tls.certificates import certificates_in
 from ledgermq.tooling.errors import BadInputError, CommandError
 
 from .confs import ADDRESS_COMMAND, BROKER_CONF, CA_FILE, NAMESRV_CONF, PROXY_CONF, SERVER_FILE
+from .record import RECORD_FILE
 
 CONFS: Final = (NAMESRV_CONF, BROKER_CONF, PROXY_CONF)
 _FILES: Final = (CA_FILE, SERVER_FILE, *CONFS)
@@ -113,6 +114,8 @@ def unpack(path: Path) -> dict[str, bytes]:
         with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
             members = list(islice(archive, _MAX_MEMBERS))  # a negative size leads in a circle
             files = {name: _member(archive, members, name) for name in _FILES}
+            with suppress(ValueError):  # only a tar file of a machine's folder has it
+                files[RECORD_FILE] = _member(archive, members, RECORD_FILE)
         _check(files)
     except (tarfile.TarError, ValueError, OverflowError, RecursionError) as e:
         problem = e if isinstance(e, ValueError) else "it is no complete tar file"

@@ -21,7 +21,17 @@ PROFILE_FILE: Final = f"{OPERATOR}.profile"
 SCRAPE_FILE: Final = "prometheus.yml"
 METRICS_KEY: Final = "metricsToken"
 _METRICS_PORTS: Final = {BROKER_CONF: 5557, NAMESRV_CONF: 5558, PROXY_CONF: 5559}
+# The keys that the options of `init` set.
+TLS_KEYS: Final = ("tls.enable", "tls.server.mode")
+ADDRESS_KEYS: Final = ("groupAddress", "groupAddressCommand")
+OPTION_KEYS: Final = (*TLS_KEYS, *ADDRESS_KEYS, METRICS_KEY)
 ADDRESS_COMMAND: Final = f"{INSTALL}/bin/mqaddress ip"
+
+
+def kind_of(name: str) -> str:
+    """Return the kind of server that has this file; a broker's file may have any name."""
+    kind = Path(name).stem
+    return kind if kind in {"namesrv", "proxy", "dashboard"} else "broker"
 
 
 def confs(plan: Plan, machine: Machine) -> dict[str, str]:

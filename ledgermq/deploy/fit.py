@@ -27,13 +27,19 @@ def check_machine(bundle: Path, broker: BrokerConf) -> None:
         )
 
 
-def check_cluster(bundle: Path, files: Files, present: Files) -> None:
-    """Refuse the bundle of another cluster or node than those of the `present` files."""
+def check_cluster(bundle: Path, files: Files, present: Files, *, needs_ca: bool = False) -> None:
+    """Refuse the bundle of another cluster or node than those of the `present` files.
+
+    Args:
+        needs_ca: the same password is not enough for a machine that has only other CAs.
+    """
     if not present.keys() & CONFS:
         return
     wanted, own = _broker(files), _broker(present)
-    shares_ca = _authorities(files).keys() & _authorities(present).keys()
-    if not (shares_ca or (own.inner_password and own.inner_password == wanted.inner_password)):
+    shares_password = own.inner_password and own.inner_password == wanted.inner_password
+    if not (
+        shares_ca(files, present) or (shares_password and not (needs_ca and _authorities(present)))
+    ):
         raise CommandError(
             f"This machine belongs to a cluster with another CA, so nothing of {bundle} was"
             " installed. Use a bundle of that cluster. If its folder is lost, `ledgermq init"
@@ -46,6 +52,11 @@ def check_cluster(bundle: Path, files: Files, present: Files) -> None:
                 f" was installed. Use {own.node}.bundle here."
             )
         )
+
+
+def shares_ca(files: Files, others: Files) -> bool:
+    """Whether both have a CA in common."""
+    return bool(_authorities(files).keys() & _authorities(others).keys())
 
 
 def new_certificates(bundle: Path, files: Files, present: Files) -> dict[str, bytes]:

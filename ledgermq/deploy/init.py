@@ -1,12 +1,12 @@
 """The command `ledgermq init`."""
 
+import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
-import msgspec
 from msgspec.structs import replace
 
 from ledgermq.base.errors import CallerError
@@ -19,23 +19,28 @@ from ledgermq.tooling.processes import interrupts_held
 
 from .bundle import BrokerConf, pack, unpack, values_in
 from .confs import (
+    ADDRESS_KEYS,
     BROKER_CONF,
     CA_FILE,
+    METRICS_KEY,
     OPERATOR,
+    OPTION_KEYS,
     PROFILE_FILE,
     SCRAPE_FILE,
     SERVER_FILE,
+    TLS_KEYS,
     confs,
     scrape_configuration,
 )
+from .folder import PLAN_FILE, SETTINGS_FOLDER, read_plan, write_plan, write_recovered
 from .plan import VERSION, Machine, Plan, checked_host, checked_hosts
+from .record import Applied, Record, record_in
 from .recovery import recovered
 from .steps import next_steps
 
 if TYPE_CHECKING:
     from .certificates import Authority
 
-_PLAN_FILE: Final = "cluster.json"
 _CA_KEY_FILE: Final = "ca.key"
 
 
@@ -86,30 +91,45 @@ def init(
 ) -> None:
     """Write a secured cluster for three or five machines: a CA, a profile, and their bundles.
 
-    Each HOST is an IP address or a host name. Install each bundle with `ledgermq join`.
+    Each HOST is an IP address or a host name. `ledgermq apply` then installs the cluster.
 
     In an existing FOLDER it renews the certificates, and keeps the CA, the passwords and the
-    options. If one HOST differs, it also writes the bundle of that replacement.
+    options. One HOST may differ, for a replacement, and three may become five.
     """
     before = _stored_plan(folder)
     authority = _authority(folder, is_new=before is None)
     if source and before:
         raise BadInputError(f"{folder} has a cluster. Choose a new folder for --recover.")
+    record = Record()
     if source:
         files = unpack(source)
+        record = record_in(files, str(source))
         certified = authority.hosts_in(files[SERVER_FILE])
         plan = recovered(BrokerConf(values_in(files[BROKER_CONF])), hosts, certified)
+        managed = record.files.get(BROKER_CONF, Applied()).values
+        plan = replace(plan, chosen=frozenset(managed).intersection(OPTION_KEYS))
         authority = authority.after(files[CA_FILE])
     else:
         plan = _planned(folder, before, hosts)
     plan = _with_options(plan, name, floating_ip, balancer, allows_plain)
     if close_metrics or not (before or source):
         plan = replace(plan, metrics_token=plan.metrics_token or profile.new_password())
+    if before:
+        given = {
+            TLS_KEYS: allows_plain is not None,
+            ADDRESS_KEYS: floating_ip is not None or balancer is not None,
+            (METRICS_KEY,): close_metrics,
+        }
+        plan = replace(plan, chosen=plan.chosen.union(*filter(given.get, given)))
+        if before.group_address not in {"", plan.group_address}:
+            plan = replace(plan, former_address=before.group_address)
     if new_certificates:
         plan = replace(plan, keeps_certificates=False)
     try:
         with interrupts_held():
             profiles = _write(folder, plan, before, authority)
+            if source:
+                write_recovered(folder, record)
     except OSError as e:
         raise CommandError(
             f"Cannot write in {folder}: {e.strerror}. Correct that, and repeat this command."
@@ -123,21 +143,9 @@ def init(
 
 
 def _stored_plan(folder: Path) -> Plan | None:
-    path = folder / _PLAN_FILE
-    try:
-        if not path.exists():
-            if folder.is_dir() and any(folder.iterdir()):
-                raise BadInputError(
-                    f"{folder} is not empty, and has no {_PLAN_FILE}. Choose a new folder."
-                )
-            return None
-        plan = msgspec.json.decode(path.read_bytes(), type=Plan)
-    except OSError as e:
-        raise CommandError(f"Cannot read {path}: {e.strerror}.") from e
-    except msgspec.DecodeError as e:
-        raise CommandError(f"{path} is damaged: {e}. Restore it from your backup.") from e
-    if plan.version != VERSION:
-        raise CommandError(f"A newer ledgermq has written {path}. Use that version.")
+    plan = read_plan(folder)
+    if not plan and any(folder.glob("*")):
+        raise BadInputError(f"{folder} is not empty, and has no {PLAN_FILE}. Choose a new folder.")
     return plan
 
 
@@ -213,11 +221,12 @@ def _write(folder: Path, plan: Plan, before: Plan | None, authority: "Authority"
         _write_bundles(folder, plan, authority)
         write_durably(folder / SCRAPE_FILE, scrape_configuration(plan).encode())
         profiles = _write_profiles(folder, plan, before)
-        write_durably(folder / _PLAN_FILE, msgspec.json.format(msgspec.json.encode(plan)) + b"\n")
+        write_plan(folder, plan)
     except OSError:
         if before is None:
-            for name in (_CA_KEY_FILE, CA_FILE, SCRAPE_FILE, PROFILE_FILE, _PLAN_FILE):
+            for name in (_CA_KEY_FILE, CA_FILE, SCRAPE_FILE, PROFILE_FILE, PLAN_FILE):
                 (folder / name).unlink(missing_ok=True)
+            shutil.rmtree(folder / SETTINGS_FOLDER, ignore_errors=True)
             _remove_bundles(folder, plan.machines)
         raise
     _remove_bundles(folder, plan.former)
@@ -232,7 +241,7 @@ def _write_bundles(folder: Path, plan: Plan, authority: "Authority") -> None:
     for machine in plan.machines:
         files = {name: text.encode() for name, text in confs(plan, machine).items()}
         files[CA_FILE] = authority.public_pem
-        is_kept = plan.keeps_certificates and not machine.replaces
+        is_kept = plan.keeps_certificates and not machine.is_added
         hosts = plan.certified_hosts(machine)
         files[SERVER_FILE] = b"" if is_kept else authority.issue(machine.node, hosts)
         write_durably(folder / machine.bundle, pack(files))

@@ -3,33 +3,25 @@
 import os
 import pwd
 import shlex
-import stat
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
 
 import click
 
 from ledgermq.base.config.properties import decode
-from ledgermq.base.flush import write_durably
 from ledgermq.compiled import HOW_TO_COMPILE, IS_COMPILED
 from ledgermq.process.printable import printable
-from ledgermq.tooling import processes, ready
+from ledgermq.tooling import ready
 from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.waiting import wait_for
 
-from . import fit, service
+from . import fit, placing, service
 from .bundle import CONFS, BrokerConf, Files, unpack, values_in
-from .confs import BROKER_CONF, CA_FILE, ETC, INSTALL, METRICS_KEY, SERVER_FILE, STATE
-from .service import UNITS, USER
+from .confs import BROKER_CONF, CA_FILE, ETC, METRICS_KEY, SERVER_FILE
+from .service import USER, unit_of
 
 # The time for the servers to respond, and then for the members to find each other.
 _START_S, _MEETING_S, _POLL_S = 60.0, 6.0, 0.3
-_LOG_LINES: Final = 12
-# The prefix of the copies that the servers check. They lie beside the files, for relative paths.
-_TRIAL: Final = ".trial-"
 
 
 @click.command()
@@ -42,38 +34,38 @@ def join(bundle: Path) -> None:
     Without systemd, it prints the commands that start the servers.
     """
     files = unpack(bundle)
-    broker = BrokerConf(values_in(files[BROKER_CONF]))
     if os.geteuid():
         raise CommandError("join creates a user and services, so it needs root. Run it with sudo.")
-    installation = service.own_installation()
-    try:
-        names = (CA_FILE, SERVER_FILE, *CONFS)
-        present = {name: (ETC / name).read_bytes() for name in names if (ETC / name).exists()}
-        fit.check_machine(bundle, broker)
-        fit.check_cluster(bundle, files, present)
-        changes = fit.new_certificates(bundle, files, present) | _new_confs(files, present)
-        user = service.service_user()
-        _make_folders(user, installation)
-        if present:
-            _check_as(user, present, changes)
-        _install(files, present, changes, user)
-        if not present:  # nothing can break here, and the operator may have to edit these files
-            _check_as(user, changes, {})
-        broker = BrokerConf(values_in((present | changes)[BROKER_CONF]))
+    with placing.reporting_files(bundle):
+        broker = _install(bundle, files)
         if not IS_COMPILED:
             click.echo(f"warning: this installation has no C extensions. {HOW_TO_COMPILE}.")
         if not service.has_systemd():
             _print_commands(broker)
             return
         _install_units(broker)
-    except OSError as e:
-        raise CommandError(
-            f"Cannot install {str(e.filename or bundle).replace(_TRIAL, '')}: {e.strerror}. Correct"
-            " that, and join again."
-        ) from e
     _start()
     _tell_state(broker)
     click.echo(f"{bundle} has passwords and a key, and is no longer needed here. Remove it.")
+
+
+def _install(bundle: Path, files: Files) -> BrokerConf:
+    """Check and write a bundle's files; return the broker's configuration. Nothing starts."""
+    installation = service.own_installation()
+    names = (CA_FILE, SERVER_FILE, *CONFS)
+    present = {name: (ETC / name).read_bytes() for name in names if (ETC / name).exists()}
+    fit.check_machine(bundle, BrokerConf(values_in(files[BROKER_CONF])))
+    fit.check_cluster(bundle, files, present)
+    changes = fit.new_certificates(bundle, files, present) | _new_confs(files, present)
+    user = service.service_user()
+    placing.make_folders(user, installation)
+    if present:
+        placing.check_as(user, present, changes)
+    _place(files, present, changes, user)
+    if not present:  # nothing can break here, and the operator may have to edit these files
+        placing.check_as(user, changes, {})
+    click.echo(f"Checked the files as the user {USER}.")
+    return BrokerConf(values_in((present | changes)[BROKER_CONF]))
 
 
 def _new_confs(files: Files, present: Files) -> dict[str, bytes]:
@@ -86,29 +78,9 @@ def _new_confs(files: Files, present: Files) -> dict[str, bytes]:
     return found
 
 
-def _make_folders(user: pwd.struct_passwd, installation: Path) -> None:
-    owner = user.pw_uid, user.pw_gid
-    if not os.path.lexists(INSTALL):
-        _make_folder(INSTALL.parent, 0o755)
-        INSTALL.symlink_to(installation)
-    # Servers rewrite their files, so they own the folder. Clients of this machine may read ca.pem.
-    _make_folder(ETC, 0o755)
-    os.chown(ETC, *owner)
-    _make_folder(STATE, 0o755)
-    for name in CONFS:
-        _make_folder(home := STATE / Path(name).stem, 0o750)
-        if not home.stat().st_uid:  # it may also be the mount point of a new disk
-            os.chown(home, *owner)
-
-
-def _install(
-    files: Files,
-    present: Files,
-    changes: Files,
-    user: pwd.struct_passwd,
-) -> None:
+def _place(files: Files, present: Files, changes: Files, user: pwd.struct_passwd) -> None:
     for name, data in changes.items():  # the CAs come first
-        _write(ETC / name, data, 0o644 if name == CA_FILE else 0o600, (user.pw_uid, user.pw_gid))
+        placing.place(name, data, user)
         if name in CONFS and name in present:
             click.echo(f"Added {METRICS_KEY} to {ETC / name}; it applies after a restart.")
         else:
@@ -122,72 +94,12 @@ def _install(
             click.echo(printable(f"Kept {ETC / name}; the bundle has other values for {keys}."))
 
 
-def _write(path: Path, data: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
-    try:
-        write_durably(path, data, mode, owner)
-    except OSError as e:  # It names no file, or a temporary one.
-        raise OSError(e.errno, e.strerror, str(path)) from e
-
-
-def _make_folder(path: Path, mode: int) -> None:
-    """Create a folder with this mode, whatever the umask; leave an existing one as it is."""
-    if not path.is_dir():
-        path.mkdir()
-        path.chmod(mode)
-
-
-def _command(name: str, prefix: str = "") -> list[str]:
-    """Return the command line of the server that has this file."""
-    return [f"{INSTALL}/bin/mq{Path(name).stem}", "-c", str(ETC / f"{prefix}{name}")]
-
-
-@contextmanager
-def _trial_copies(present: Files, changes: Files, user: pwd.struct_passwd) -> Iterator[None]:
-    """Write the new certificates, and configurations that name them, with their future rights."""
-    files = {name: present[name] for name in CONFS if name in present} | dict(changes)
-    try:
-        for name, data in files.items():
-            copy, mode, owner = data, 0o600, (user.pw_uid, user.pw_gid)
-            for named in changes.keys() - CONFS if name in CONFS else ():
-                copy = copy.replace(bytes(ETC / named), bytes(ETC / f"{_TRIAL}{named}"))
-            if name not in changes:
-                found = (ETC / name).stat()
-                mode, owner = stat.S_IMODE(found.st_mode), (found.st_uid, found.st_gid)
-            _write(ETC / f"{_TRIAL}{name}", copy, mode, owner)
-        yield
-    finally:
-        for name in files:
-            (ETC / f"{_TRIAL}{name}").unlink(missing_ok=True)
-
-
-def _check_as(user: pwd.struct_passwd, present: Files, changes: Files) -> None:
-    """Let each server check its future files as the service's user, who lacks root's rights."""
-    runs = any(str(ETC / BROKER_CONF) in processes.words(p) for p in processes.pids_of("broker"))
-    # A running broker would fail --check, because its ports and its store are in use.
-    checks = [(name, "--check-access") for name in CONFS] + [(BROKER_CONF, "--check")] * (not runs)
-    with _trial_copies(present, changes, user):
-        for name, option in checks:
-            home = STATE / Path(name).stem
-            code, output = service.run([*_command(name, _TRIAL), option], user, home)
-            output = output.replace(_TRIAL, "")
-            if code:
-                raise CommandError(
-                    f"As the user {USER}, {' '.join(_command(name))} {option} would fail:\n"
-                    f"{output}\nNothing was {'changed' if changes else 'started'}."
-                    f" {service.closed_installation() or 'Correct that, and join again.'}"
-                )
-            for line in output.splitlines():
-                if line.startswith("warning: "):
-                    click.echo(line)
-    click.echo(f"Checked the files as the user {USER}.")
-
-
 def _print_commands(broker: BrokerConf) -> None:
     click.echo("This machine has no systemd. Let its service manager run these commands, as root:")
     for name in CONFS:
-        home = STATE / Path(name).stem
+        home = placing.home_of(name)
         words = ["runuser", "-u", USER, "--", "env", "-C", str(home), f"HOME={home}"]
-        click.echo(f"  {shlex.join([*words, *_command(name)])}")
+        click.echo(f"  {shlex.join([*words, *placing.command_of(name)])}")
     if broker.floating_ip:
         click.echo("For the floating IP, the broker also needs CAP_NET_ADMIN and CAP_NET_RAW.")
     others = [f"{node} at {host}" for node, host in broker.hosts.items() if node != broker.node]
@@ -197,15 +109,14 @@ def _print_commands(broker: BrokerConf) -> None:
 def _install_units(broker: BrokerConf) -> None:
     for path, text in service.unit_files(broker.floating_ip).items():
         if not os.path.lexists(path):
-            _make_folder(path.parent, 0o755)
-            _write(path, text, 0o644)
+            placing.place_unit(path, text)
         elif path.read_bytes() != text:
             click.echo(f"Kept {path}, which differs from that of this version.")
     service.require(["systemctl", "daemon-reload"])
 
 
 def _start() -> None:
-    units = list(UNITS.values())
+    units = list(map(unit_of, CONFS))
     # systemd refuses to start a unit that has failed too often.
     service.run(["systemctl", "reset-failed", *units])
     code, output = service.run(["systemctl", "enable", "--now", *units])
@@ -228,10 +139,9 @@ def _start() -> None:
 
 
 def _require_running() -> None:
-    for unit in UNITS.values():
+    for unit in map(unit_of, CONFS):
         if service.run(["systemctl", "is-active", "--quiet", unit])[0]:
-            log = ["journalctl", "--no-pager", "-o", "cat", "-n", str(_LOG_LINES), "-u", unit]
-            raise CommandError(f"{unit} does not run. Its last lines:\n{service.run(log)[1]}")
+            raise CommandError(f"{unit} does not run. Its last lines:\n{service.last_lines(unit)}")
 
 
 def _tell_state(broker: BrokerConf) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from ipaddress import ip_address
+from itertools import count, zip_longest
 from typing import Final
 
 import msgspec
@@ -17,7 +18,8 @@ from ledgermq.base.net.addresses import (
 )
 from ledgermq.tooling.errors import BadInputError
 
-VERSION: Final = 1
+# 0.9.0 has written version 1, and would drop the newer fields.
+VERSION: Final = 2
 CLUSTER: Final = "RaftCluster"
 GROUP: Final = "RaftNode00"
 NAME_SERVER_PORT, BROKER_PORT, RAFT_PORT, GRPC_PORT = 9876, 10911, 20911, 8081
@@ -31,16 +33,23 @@ class Machine(msgspec.Struct, frozen=True):
     Attributes:
         node: its broker's dLegerSelfId.
         replaces: the entry in dLegerPeers of the machine whose place it has taken.
+        is_added: it came after the first `init`, or after `--recover`.
     """
 
     node: str
     host: str
     replaces: str = ""
+    is_added: bool = False
 
     @property
     def peer(self) -> str:
         """Its entry in dLegerPeers."""
         return f"{self.node}-{join_address(self.host, RAFT_PORT)}"
+
+    @property
+    def name_server(self) -> str:
+        """Its entry in namesrvAddr."""
+        return join_address(self.host, NAME_SERVER_PORT)
 
     @property
     def bundle(self) -> str:
@@ -58,6 +67,10 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         allows_plain: clients without TLS are served too.
         metrics_token: "" in a folder of 0.9.0, until the operator closes the metrics.
         keeps_certificates: the folder has a new CA, which some clients may still lack.
+        former_address: the group address before this one. The certificates name it too, because
+            the brokers change one at a time.
+        chosen: the keys whose option a later `init` was given. `apply` changes only these, because
+            the operator may have edited the others on the machines.
     """
 
     version: int
@@ -71,11 +84,13 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     allows_plain: bool = False
     metrics_token: str = ""
     keeps_certificates: bool = False
+    former_address: str = ""
+    chosen: frozenset[str] = frozenset()
 
     @property
     def name_servers(self) -> str:
         """The value of namesrvAddr."""
-        return ";".join(join_address(each.host, NAME_SERVER_PORT) for each in self.machines)
+        return ";".join(each.name_server for each in self.machines)
 
     @property
     def endpoints(self) -> str:
@@ -90,33 +105,34 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def certified_hosts(self, machine: Machine) -> list[str]:
         """Return all hosts at which clients may reach a machine."""
-        group_host, _ = split_address(self.group_address) or ("", 0)
-        hosts = (machine.host, self.name, group_host, "localhost", "127.0.0.1", "::1")
+        places = filter(None, map(split_address, (self.group_address, self.former_address)))
+        shared = [host for host, _ in places]
+        hosts = (machine.host, self.name, *shared, "localhost", "127.0.0.1", "::1")
         return list(dict.fromkeys(filter(None, hosts)))
 
     def with_hosts(self, hosts: Sequence[str]) -> "Plan":
-        """Return the plan with these hosts, of which one may be new; that one comes last.
+        """Return the plan with these hosts; new ones come last.
 
         Raises:
-            BadInputError: more has changed.
+            BadInputError: more than one machine is replaced.
         """
-        kept = tuple(each for each in self.machines if each.host in hosts)
-        gone = [each for each in self.machines if each not in kept]
-        if len(hosts) != len(self.machines) or len(gone) > 1:
+        machines = [each for each in self.machines if each.host in hosts]
+        gone = [each for each in self.machines if each not in machines]
+        new = [host for host in hosts if all(each.host != host for each in machines)]
+        if new and len(gone) > 1:
             raise BadInputError(
                 f"This cluster has the machines {' '.join(each.host for each in self.machines)}."
-                " Name the same ones, or replace one of them. For another cluster, choose another"
-                " folder."
+                " Name the same ones, add two, or replace one of them. For another cluster, choose"
+                " another folder."
             )
-        if not gone:
-            return self
-        [host] = set(hosts) - {each.host for each in kept}
         # A machine that returns still has the configuration of its id.
         nodes = {each.host: each.node for each in self.former}
-        last = max(int(each.node[1:]) for each in (*self.machines, *self.former))
-        node = nodes.get(host, f"n{last + 1}")
-        former = (*(each for each in self.former if each.host != host), gone[0])
-        return replace(self, machines=(*kept, Machine(node, host, gone[0].peer)), former=former)
+        unused = count(1 + max(int(each.node[1:]) for each in (*self.machines, *self.former)))
+        for host, old in zip_longest(new, gone[: len(new)]):
+            node = nodes.get(host) or f"n{next(unused)}"
+            machines.append(Machine(node, host, old.peer if old else "", is_added=True))
+        former = (*(each for each in self.former if each.host not in new), *gone)
+        return replace(self, machines=tuple(machines), former=former)
 
 
 def checked_host(text: str) -> str:

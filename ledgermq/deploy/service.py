@@ -8,7 +8,7 @@ import stat
 import subprocess
 import sys
 import sysconfig
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,24 +16,19 @@ from typing import Final
 import ledgermq
 from ledgermq.tooling.errors import CommandError
 
-from .confs import BROKER_CONF, INSTALL, NAMESRV_CONF, PROXY_CONF, STATE
+from .confs import BROKER_CONF, INSTALL, STATE, kind_of
 
 USER: Final = "ledgermq"
 UNIT_FOLDER: Final = Path("/etc/systemd/system")
-# By the file of its server, in the order of their start.
-UNITS: Final = {
-    NAMESRV_CONF: "ledgermq-namesrv",
-    BROKER_CONF: "ledgermq-broker@broker",
-    PROXY_CONF: "ledgermq-proxy",
-}
+DROP_IN: Final = UNIT_FOLDER / "ledgermq-broker@broker.service.d/floating-ip.conf"
 # ProtectHome= hides these folders from the services.
 _HIDDEN: Final = tuple(Path("/", name) for name in ("home", "root", "run/user"))
 _EXAMPLE_IP: Final = b"192.168.0.100"
-_COMMAND_S: Final = 120
+_COMMAND_S, _LOG_LINES = 120, 12
 _SBIN: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INSTALL_ADVICE: Final = (
     f"Install ledgermq with the system's Python: /usr/bin/python3 -m venv {INSTALL}-1, and then"
-    f" {INSTALL}-1/bin/pip install. See docs/deploy.md."
+    f" {INSTALL}-1/bin/pip install. See docs/reference/deployment.md."
 )
 
 
@@ -42,19 +37,42 @@ def has_systemd() -> bool:
     return Path("/run/systemd/system").is_dir()
 
 
-def unit_files(floating_ip: str) -> dict[Path, bytes]:
-    """Return the units by their places, with the drop-in for a floating IP."""
+def unit_of(name: str) -> str:
+    """Return the unit of the server with this configuration file."""
+    kind = kind_of(name)
+    return f"ledgermq-broker@{Path(name).stem}" if kind == "broker" else f"ledgermq-{kind}"
+
+
+def is_unit_of(unit: str, name: str) -> bool:
+    """Whether a unit's file, or the drop-in, concerns the server with this configuration file."""
+    if unit == DROP_IN.name:
+        return name == BROKER_CONF
+    return unit_of(name).startswith(unit.removesuffix(".service"))
+
+
+def shipped_folder() -> Path:
+    """Return the folder with this installation's units."""
     package = Path(ledgermq.__file__).parent
     # A wheel has them in the package, and a checkout in deploy/.
     shipped = next((f for f in (package / "units", package.parent / "deploy") if f.is_dir()), None)
     if shipped is None:
         raise CommandError(f"This installation has no systemd units. {INSTALL_ADVICE}")
+    return shipped
+
+
+def unit_files(floating_ip: str) -> dict[Path, bytes]:
+    """Return the units by their places, with the drop-in for a floating IP."""
+    shipped = shipped_folder()
     files = {UNIT_FOLDER / unit.name: unit.read_bytes() for unit in shipped.glob("*.service")}
     if floating_ip:
-        name = "floating-ip.conf"
-        drop_in = (shipped / name).read_bytes().replace(_EXAMPLE_IP, floating_ip.encode())
-        files[UNIT_FOLDER / f"{UNITS[BROKER_CONF]}.service.d" / name] = drop_in
+        text = (shipped / DROP_IN.name).read_bytes()
+        files[DROP_IN] = text.replace(_EXAMPLE_IP, floating_ip.encode())
     return files
+
+
+def last_lines(unit: str) -> str:
+    """Return the end of a unit's journal."""
+    return run(["journalctl", "--no-pager", "-o", "cat", "-n", str(_LOG_LINES), "-u", unit])[1]
 
 
 def hidden_path(paths: Iterable[Path]) -> Path | None:
@@ -114,19 +132,20 @@ def closed_installation() -> str:
 
 
 def run(
-    command: Sequence[str], user: pwd.struct_passwd | None = None, home: Path = Path("/")
+    command: Sequence[str], user: pwd.struct_passwd | None = None, env: Mapping[str, str] = {}
 ) -> tuple[int, str]:
-    """Run a command without the caller's variables; return its exit code and its output.
+    """Run a command in its HOME, without the caller's variables; return exit code and output.
 
     Raises:
         CommandError: it cannot be started, or does not end.
     """
-    env = {"PATH": f"{os.environ.get('PATH', '')}:{_SBIN}".lstrip(":"), "LC_ALL": "C.UTF-8"}
+    path = f"{os.environ.get('PATH', '')}:{_SBIN}".lstrip(":")
+    env = {"PATH": path, "LC_ALL": "C.UTF-8", "HOME": "/", **env}
     try:
         done = subprocess.run(
-            command, check=False, cwd="/", timeout=_COMMAND_S, text=True, errors="replace",
+            command, check=False, timeout=_COMMAND_S, text=True, errors="replace",
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            env=env | {"HOME": str(home)},
+            env=env, cwd=env["HOME"] if Path(env["HOME"]).is_dir() else "/",
             user=user.pw_uid if user else None, group=user.pw_gid if user else None,
             extra_groups=os.getgrouplist(user.pw_name, user.pw_gid) if user else None,
         )  # fmt: skip

@@ -20,7 +20,7 @@ from ledgermq.base.net.own_machine import HOW_TO_OPEN
 from ledgermq.base.override import override
 from ledgermq.remoting.acl.access import Access
 
-from . import refused_start
+from . import loaded, refused_start
 from .collector import Collector
 from .configuration import OnePortConfig
 from .daemon import (
@@ -99,6 +99,7 @@ class Program(ABC, Generic[C]):
             return 0
         start_log(self._log_file, warnings)
         refused_start.save(config.PROGRAM, "")
+        loaded.save(config.file)
         raise_file_limit()
         self.reporter.warn(warnings)
         self.prepare(reading)

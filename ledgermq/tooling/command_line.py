@@ -1,12 +1,15 @@
-"""The names under which the reader can type our commands, and the options that they share."""
+"""The names under which the reader can type our commands, and their shared options and prompts."""
 
 import os
 import shlex
 import shutil
+import sys
 import sysconfig
 from pathlib import Path
 
 import click
+
+from ledgermq.process.printable import printable
 
 # fast-try.sh and the scripts in bin/ set it, because their readers type those.
 _CHECKOUT = "LEDGERMQ_CHECKOUT"
@@ -33,3 +36,14 @@ def program(name: str) -> str:
     installed = Path(sysconfig.get_path("scripts"), name)
     found = shutil.which(name)
     return name if found and Path(found) == installed else shlex.quote(str(installed))
+
+
+def tell(text: str) -> None:
+    """Print to stderr, because stdout has the verdict."""
+    click.echo("\n".join(map(printable, text.split("\n"))), err=True)
+
+
+def confirms(question: str) -> bool:
+    """Ask on stderr; the end of the input means no."""
+    click.echo(f"{question} [y/N] ", nl=False, err=True)
+    return sys.stdin.readline().strip().lower() in {"y", "yes"}

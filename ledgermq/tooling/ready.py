@@ -70,6 +70,16 @@ def states(*, alive: bool = False) -> Iterator[tuple[str, str]]:
     Args:
         alive: servers need only answer.
     """
+    for kind in ("namesrv", "broker", "proxy"):
+        for pid in processes.pids_of(kind):
+            yield state_of(kind, pid, alive=alive)
+    for file, reason in () if alive else refused_start.saved():
+        next_step = f"{_START_AGAIN}. If this machine does not need that server, remove {file}"
+        yield file.stem, f"has refused to start: {reason}. {next_step}"
+
+
+def state_of(kind: str, pid: int, *, alive: bool) -> tuple[str, str]:
+    """Return the entry of `states` for one process."""
     troubles: dict[str, Callable[[str, Connect], str]] = {
         "namesrv": partial(_name_server_trouble, alive=alive),
         "broker": partial(_broker_trouble, alive=alive),
@@ -77,22 +87,15 @@ def states(*, alive: bool = False) -> Iterator[tuple[str, str]]:
         # It works without name servers for a while, so their loss must not restart it.
         "relay": partial(_name_server_trouble, alive=True),
     }
-    for kind in ("namesrv", "broker", "proxy"):
-        for pid in processes.pids_of(kind):
-            server = f"mq{kind}"
-            try:
-                path, values = _configuration(kind, pid)
-                role = "relay" if values.get("enableGrpc", "").lower() == "false" else kind
-                address, trouble = _address(role, values), troubles[role]
-                server += f" {address}"
-                keys = _keys(path, values)
-                found = trouble(address, partial(NameServer, tls=_tls(values), keys=keys))
-            except (CallerError, OSError) as e:
-                found = f"has settings that cannot be used: {e}"
-            yield server, found
-    for file, reason in () if alive else refused_start.saved():
-        next_step = f"{_START_AGAIN}. If this machine does not need that server, remove {file}"
-        yield file.stem, f"has refused to start: {reason}. {next_step}"
+    server = f"mq{kind}"
+    try:
+        path, values = _configuration(kind, pid)
+        role = "relay" if values.get("enableGrpc", "").lower() == "false" else kind
+        address, keys = _address(role, values), _keys(path, values)
+        server += f" {address}"
+        return server, troubles[role](address, partial(NameServer, tls=_tls(values), keys=keys))
+    except (CallerError, OSError) as e:
+        return server, f"has settings that cannot be used: {e}"
 
 
 def connect_as(pid: int) -> Connect:

@@ -141,7 +141,7 @@ def test_from_the_installation_to_a_restored_backup(lan: Lan) -> None:
     ready = "until /opt/ledgermq/bin/ledgermq ready; do sleep 1; done"
     assert "mqbroker 127.0.0.1:10911 is ready" in lan.host(leader).type(ready, "back")
 
-    for page in ("upgrade.md", "membership.md", "backup.md"):
+    for page in ("reference/change-by-hand.md", "backup.md"):
         type_page(lan, page)
     wait_until(lambda: leader_at(first), 60, "a leader of the restored group")
     assert f"{leader_at(first)}:10911" in first.type(f"{MQADMIN} groupStatus -b RaftNode00", "end")

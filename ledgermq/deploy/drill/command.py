@@ -12,7 +12,7 @@ from ledgermq.admin.command import find_name_servers
 from ledgermq.admin.duration import Duration
 from ledgermq.base.net.addresses import split_address
 from ledgermq.process.printable import printable
-from ledgermq.tooling.command_line import name_servers_option, program
+from ledgermq.tooling.command_line import confirms, name_servers_option, program, tell
 from ledgermq.tooling.errors import BadInputError, CommandError
 from ledgermq.tooling.load import own_topic, quiet_clients
 from ledgermq.tooling.report import drill_verdict
@@ -21,10 +21,10 @@ from ledgermq.tooling.report.record import RunRecord
 from ledgermq.tooling.report.verdict import FAILED, NOT_TESTED, PASSED
 
 from .group import BrokerGroup, Member
+from .measured import TOPIC, MeasuredLoad
 from .run import Drill, Plan
 from .shell import filled
 
-TOPIC = "ledgermq-drill"
 _EXIT_CODES = {PASSED: 0, FAILED: 1, NOT_TESTED: 6}
 _TIME = Duration(0.001, 3600)
 
@@ -94,30 +94,25 @@ def drill(
         commands = filled(fault or "", values), filled(repair or "", values)
         plan = Plan(*commands, round(limit_s * 1000) if limit_s else None, timeout_s)
         _announce(addresses, group, leader, plan)
-        if not yes:
-            _confirm()
+        if not (yes or confirms("All clients of this group will pause. Go on?")):
+            raise CommandError("No drill. To run it without the question, give --yes.")
         prepare_folder(out)
         with own_topic(addresses, TOPIC, group.cluster, group.name) as shape:
-            record = Drill(group, leader, plan, _tell).run(addresses, shape)
+            load = MeasuredLoad(group, leader, addresses, shape)
+            record = Drill(group, leader, plan, load, tell).run()
     sys.exit(_report(record, out, as_json=as_json))
 
 
 def _announce(addresses: str, group: BrokerGroup, leader: Member, plan: Plan) -> None:
     status = leader.status
-    _tell(f"Cluster {group.cluster} at {addresses}, broker group {group.name}.")
-    _tell(
+    tell(f"Cluster {group.cluster} at {addresses}, broker group {group.name}.")
+    tell(
         f"{status.node} at {leader.address} leads term {status.term}. All {len(status.peers) + 1}"
         " members are up and have caught up."
     )
-    _tell(f"Fault: {plan.fault or 'the leader hands over to a follower'}")
+    tell(f"Fault: {plan.fault or 'the leader hands over to a follower'}")
     if plan.repair:
-        _tell(f"Repair: {plan.repair}")
-
-
-def _confirm() -> None:
-    click.echo("All clients of this group will pause. Go on? [y/N] ", nl=False, err=True)
-    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
-        raise CommandError("No drill. To run it without the question, give --yes.")
+        tell(f"Repair: {plan.repair}")
 
 
 def _report(record: RunRecord, out: Path, *, as_json: bool) -> int:
@@ -132,18 +127,10 @@ def _report(record: RunRecord, out: Path, *, as_json: bool) -> int:
     if as_json:
         click.echo(json.dumps(drill_verdict.drill_json(record, found)))
     else:
-        for fact, text in drill_verdict.facts_of(record, found).items():
-            click.echo(printable(f"  {fact:<22}{text}"))
-        for warning in found.warnings:
-            click.echo(printable(f"Warning: {warning}"))
-        click.echo(printable(f"Verdict: {word}{': ' if reasons else ''}{'; '.join(reasons)}"))
+        for line in *drill_verdict.lines_of(record, found), drill_verdict.last_line(word, reasons):
+            click.echo(printable(line))
     try:
-        _tell(f"Report: {write_report(out, [record])}")
+        tell(f"Report: {write_report(out, [record])}")
     except OSError as e:
-        _tell(f"Cannot write the report into {out}: {e.strerror}.")
+        tell(f"Cannot write the report into {out}: {e.strerror}.")
     return _EXIT_CODES[word]
-
-
-def _tell(text: str) -> None:
-    """Print to stderr, because stdout has the verdict."""
-    click.echo(printable(text), err=True)

@@ -8,13 +8,14 @@ from functools import partial
 from typing import NamedTuple, Self
 
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.client.admin.brokers import runtime_infos, transfer_leadership
+from ledgermq.client.admin.brokers import change_members, runtime_infos, transfer_leadership
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.sources import Sources
 from ledgermq.process.printable import printable
 from ledgermq.remoting.bodies.route import NO_VOTE
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.headers.broker import ChangeMembersRequest, ChangeMembersResponse
 from ledgermq.tooling.errors import BadInputError, CommandError
 from ledgermq.tooling.ready import lag
 
@@ -58,6 +59,7 @@ class BrokerGroup:
 
     def __init__(self, name_servers: list[str], name: str) -> None:
         self.name, self.cluster = name, ""
+        self.is_routed = False  # whether the name server knew its leader at first
         self._session = Session(name_servers, keys=Sources().credentials())
         self._runner = asyncio.Runner()
         # A name server that shares the leader's fault may forget the other members.
@@ -86,7 +88,7 @@ class BrokerGroup:
             raise BadInputError(
                 printable(f"{problem}. Give -b with one of these: {', '.join(sorted(groups))}")
             )
-        self.cluster = groups[self.name].cluster
+        self.cluster, self.is_routed = groups[self.name].cluster, bool(groups[self.name].leader)
         self._first_addresses = list(groups[self.name].broker_addrs.values())
 
     def poll(self) -> Poll:
@@ -166,12 +168,16 @@ class BrokerGroup:
         assert poll.leader
         return poll.leader
 
-    def hand_over(self, leader: Member) -> None:
-        """Ask the leader to hand its role to the follower that has most of its log.
+    def hand_over(self, leader: Member, node: str = "") -> None:
+        """Ask the leader to hand its role to a node, else to the one that has most of its log.
 
         Raises:
             AdminError: it refuses.
         """
         indexes = leader.status.match_indexes
-        node = max(sorted(indexes), key=indexes.__getitem__)
+        node = node or max(sorted(indexes), key=indexes.__getitem__)
         self._runner.run(transfer_leadership(self._session, leader.address, node))
+
+    def change_members(self, change: ChangeMembersRequest) -> ChangeMembersResponse:
+        """Take the next step of a change of members; raises LedgerMQError if it is refused."""
+        return self._runner.run(change_members(self._session, self.name, change))

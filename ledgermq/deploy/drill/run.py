@@ -5,17 +5,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from ledgermq import SendResult
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.tooling.errors import CommandError
-from ledgermq.tooling.load import CHECK_S, Load, Shape
+from ledgermq.tooling.load import CHECK_S
 from ledgermq.tooling.processes import interrupts_held
-from ledgermq.tooling.report.figures import MS, RECOVERY_NS, S, many
-from ledgermq.tooling.report.record import DrillRecord, Fault, RunRecord
+from ledgermq.tooling.report.figures import MS, RECOVERY_NS, S
+from ledgermq.tooling.report.record import Fault, RunRecord
 from ledgermq.tooling.waiting import wait_for
 
 from . import shell
 from .group import BrokerGroup, Member, Poll
+from .measured import MeasuredLoad
 
 HAND_OVER = "hand-over"
 _CALM_S, _POLL_S = 2.0, 0.1
@@ -49,27 +49,30 @@ class Drill:
     """One drill of a healthy broker group; `tell` gets a sentence for each step."""
 
     def __init__(
-        self, group: BrokerGroup, leader: Member, plan: Plan, tell: Callable[[str], None]
+        self,
+        group: BrokerGroup,
+        leader: Member,
+        plan: Plan,
+        load: MeasuredLoad,
+        tell: Callable[[str], None],
     ) -> None:
         self._group, self._leader, self._plan, self._tell = group, leader, plan, tell
-        node, term = leader.status.node, leader.status.term
-        self._found = DrillRecord(group.cluster, group.name, node, term, plan.limit_ms)
-        nodes = tuple(sorted({node, *leader.status.peers}))
-        self._record = RunRecord(0, nodes, _now(), drill=self._found)
+        self._load, self._record, self._found = load, load.record, load.found
+        self._found.limit_ms = plan.limit_ms
 
-    def run(self, name_servers: str, shape: Shape) -> RunRecord:
-        """Run it with a load of this shape. The repair runs whatever follows the fault's start.
+    def run(self) -> RunRecord:
+        """Run it under its load. The repair runs whatever follows the fault's start.
 
         Raises:
             CommandError: the load or the group did not work before the fault.
         """
         record, found = self._record, self._found
-        with Load(name_servers, shape, self._note_send, self._note_arrival) as load:
-            self._warm_up(load)
+        with self._load:
+            self._warm_up()
             begun_ns = record.calm_until_ns = _now()
             try:
                 self._cause_fault()
-                self._await_failover(load)
+                self._await_failover()
             finally:
                 self._repair()
             self._await_members()
@@ -82,27 +85,13 @@ class Drill:
                 healed_ns = _now()
             kind = self._plan.fault or HAND_OVER
             record.faults.append(Fault(kind, (found.leader,), begun_ns, healed_ns))
-            works = not found.problems and self._await_flow(load)
-            record.ended_ns = _now()
-            counts = load.check(CHECK_S if works else min(CHECK_S, self._plan.timeout_s))
-        record.read, found.failed_sends = counts.received, counts.failed
-        found.lost, found.repeated = counts.lost, counts.repeated
-        if counts.awaited:
-            found.problems.append(f"{many(counts.awaited, 'acknowledged message')} did not arrive")
+            works = not found.problems and self._await_flow()
+            self._load.finish(CHECK_S if works else min(CHECK_S, self._plan.timeout_s))
         for _, seen in sorted(record.terms.items()):
             record.note_leader(seen.node, max(seen.at_ns, record.begun_ns))
         if not self._leader.status.group_address:
             found.warnings.append(_NO_GROUP_ADDRESS)
         return record
-
-    def _note_send(self, _number: int, sent: SendResult | None, seconds: float) -> None:
-        now_ns = _now()
-        self._record.note_send(now_ns - int(seconds * S), now_ns, is_acknowledged=bool(sent))
-        if sent:
-            self._record.answers_ns.append(now_ns)
-
-    def _note_arrival(self) -> None:
-        self._found.arrivals_ns.append(_now())
 
     def _poll(self) -> Poll:
         time.sleep(_POLL_S)
@@ -113,8 +102,8 @@ class Drill:
                     self._record.note_term(term, node, member.at_ns - age_ms * MS)
         return poll
 
-    def _warm_up(self, load: Load) -> None:
-        if not self._await_flow(load):
+    def _warm_up(self) -> None:
+        if not self._await_flow():
             raise CommandError(f"No drill: even without a fault, {self._found.problems[0]}")
         time.sleep(_CALM_S)
         # The user has confirmed this leader, perhaps long ago, and the commands name it.
@@ -135,7 +124,7 @@ class Drill:
         if failure := shell.run(self._plan.fault, self._plan.timeout_s):
             self._found.warnings.append(f"The fault's command {failure}.")
 
-    def _await_failover(self, load: Load) -> None:
+    def _await_failover(self) -> None:
         found, unhit_ns = self._found, _now() + int(min(_UNHIT_S, self._plan.timeout_s / 2) * S)
 
         def settled_leader() -> Member | None:
@@ -151,20 +140,13 @@ class Drill:
         found.new_leader, found.new_term = leader.status.node, leader.status.term
         if found.new_term > found.term:
             self._tell(f"{found.new_leader} leads term {found.new_term}.")
-        self._await_flow(load)
+        self._await_flow()
 
-    def _await_flow(self, load: Load) -> bool:
+    def _await_flow(self) -> bool:
         """Wait until a new message is acknowledged and delivered; else note the problem."""
-        timeout_s = self._plan.timeout_s
-        if not load.await_send(timeout_s):
-            problem = f"no send was acknowledged within {timeout_s:g} s"
-        else:
-            sent = load.counts.acknowledged
-            if wait_for(lambda: load.counts.received + load.counts.lost >= sent or None, timeout_s):
-                return True
-            problem = f"the consumer did not get its messages within {timeout_s:g} s"
-        self._found.problems.append(f"{problem}: {load.problem}" if load.problem else problem)
-        return False
+        if problem := self._load.flow_problem(self._plan.timeout_s):
+            self._found.problems.append(problem)
+        return not problem
 
     def _repair(self) -> None:
         if not self._plan.repair:

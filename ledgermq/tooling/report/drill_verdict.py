@@ -1,5 +1,6 @@
 """The verdict of `ledgermq drill`, for the terminal, for programs and for the report. No I/O."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from ledgermq import __version__
@@ -27,7 +28,8 @@ def verdict(record: RunRecord, drill: DrillRecord) -> tuple[str, list[str]]:
     """
     reasons = [f"{many(drill.lost, 'acknowledged message')} lost"] if drill.lost else []
     reasons += drill.problems
-    if drill.new_leader and drill.new_term <= drill.term and not drill.lost:
+    is_unhit = drill.new_leader and drill.new_term <= drill.term
+    if is_unhit and drill.needs_failover and not drill.lost:
         stays = f"the term did not rise: {drill.new_leader} still leads term {drill.new_term}"
         return NOT_TESTED, [stays, *reasons]
     reasons += [
@@ -44,15 +46,27 @@ def facts_of(record: RunRecord, drill: DrillRecord) -> dict[str, str]:
     after = f"{drill.new_leader} (term {drill.new_term})" if drill.new_leader else "none"
     caught_up_s = _caught_up_s(record, drill)
     missed = "not tested" if drill.new_term == drill.term else "no"
+    caught_up = missed if caught_up_s is None else f"after {caught_up_s:.1f} s"
     return {
         "leader": f"{drill.leader} (term {drill.term}), then {after}",
         **{f"pause of {k}": _seconds(ms) + limit for k, ms in pauses_ms(record, drill).items()},
         "acknowledged": f"{len(record.answers_ns):,}",
         "lost": f"{drill.lost:,}",
         "repeated": f"{drill.repeated:,}",
-        "old leader caught up": missed if caught_up_s is None else f"after {caught_up_s:.1f} s",
+        **({"old leader caught up": caught_up} if drill.needs_failover else {}),
         "measured with": CLIENT,
     }
+
+
+def lines_of(record: RunRecord, drill: DrillRecord) -> list[str]:
+    """Return the measurements and the warnings, for the terminal."""
+    facts = [f"  {fact:<22}{text}" for fact, text in facts_of(record, drill).items()]
+    return facts + [f"Warning: {warning}" for warning in drill.warnings]
+
+
+def last_line(word: str, reasons: Sequence[str]) -> str:
+    """Return a verdict with its reasons, for the terminal."""
+    return f"Verdict: {word}{': ' if reasons else ''}{'; '.join(reasons)}"
 
 
 def drill_json(record: RunRecord, drill: DrillRecord) -> dict[str, object]:

@@ -307,6 +307,7 @@ class DrillRecord:
         caught_up_ns: when the old leader had caught up; 0 if it has not.
         problems: what did not recover in time.
         warnings: what does not change the verdict.
+        needs_failover: False for a change by `apply`, which may leave the leader alone.
     """
 
     cluster: str
@@ -323,6 +324,7 @@ class DrillRecord:
     failed_sends: int = 0
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    needs_failover: bool = True
 
 
 @dataclass(slots=True)

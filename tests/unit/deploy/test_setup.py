@@ -16,7 +16,7 @@ from cryptography import x509
 
 from ledgermq.base import flush
 from ledgermq.client.profile import read_profile
-from ledgermq.deploy import certificates, fit, join, service
+from ledgermq.deploy import certificates, fit, join, placing, service
 from ledgermq.deploy.bundle import pack, unpack, values_in
 from ledgermq.local import cli
 from tests.support.cluster import ROOT
@@ -66,8 +66,7 @@ def handshake(node: str, host: str) -> None:
 def test_the_page_shows_the_finished_configuration(run):
     run("init", "prod", *HOSTS)
     written = re.sub(r"k[0-9a-f]{48}", "…", files("n0")["broker.conf"].decode())
-    for page in ("deploy.md", "deploy.zh.md"):
-        assert f"```properties\n{written}```" in (ROOT / "docs" / page).read_text()
+    assert f"```properties\n{written}```" in (ROOT / "docs/reference/deployment.md").read_text()
 
 
 def test_secrets_are_private_and_the_cas_key_is_in_no_bundle(run):
@@ -101,7 +100,7 @@ def test_certificates_name_their_machine_and_the_shared_hosts(run):
 def test_a_renewal_changes_only_the_certificates(run, hosts):
     run("init", "prod", *HOSTS, "--floating-ip", "192.168.0.100")
     before, profile = files("n1"), Path("prod/operator.profile").read_text()
-    assert "join n1.bundle" in run("init", "prod", *hosts)
+    assert "apply prod" in run("init", "prod", *hosts)
     assert [name for name, text in files("n1").items() if text != before[name]] == ["server.pem"]
     assert Path("prod/operator.profile").read_text() == profile
     handshake("n1", "192.168.0.100")
@@ -117,7 +116,6 @@ def test_a_replacement_gets_a_new_id_and_a_machine_that_returns_its_own(run):
     said = run("init", "prod", "192.168.0.14", *HOSTS[1:])
     servers = "192.168.0.12:9876;192.168.0.13:9876;192.168.0.14:9876"
     assert "replacePeer -b RaftNode00 -i n0 -p n3-192.168.0.14:20911" in said
-    assert f"-k namesrvAddr -v '{servers}'" in said
     assert re.findall(r"n\d", broker("n3")["dLegerPeers"]) == ["n0", "n1", "n2", "n3"]
     assert {read_profile(path).name_servers for path in Path().glob("prod/*.profile")} == {servers}
     assert not Path("prod/n0.bundle").exists()
@@ -143,15 +141,15 @@ def test_a_replacement_gets_a_new_id_and_a_machine_that_returns_its_own(run):
         ("new a b 10.0.0.1 --floating-ip 10.0.0.1", "Choose an unused one"),
         ("new a b c --group-address 10.0.0.1", "use --floating-ip"),
         ("prod 192.168.0.11 b c", "replace one of them"),
-        (f"prod {' '.join(HOSTS)} d e", "replace one of them"),
+        (f"prod {HOSTS[0]} b c d e", "replace one of them"),
         (". a b c", "is not empty"),
     ],
 )
 def test_wrong_arguments_write_nothing(run, words, expected):
     run("init", "prod", *HOSTS)
-    before = {path: path.read_bytes() for path in Path().glob("*/*")}
+    before = {path: path.read_bytes() for path in Path().glob("*/**/*.*")}
     assert expected in run("init", *words.split(), code=2)
-    assert {path: path.read_bytes() for path in Path().glob("*/*")} == before
+    assert {path: path.read_bytes() for path in Path().glob("*/**/*.*")} == before
 
 
 @pytest.mark.parametrize("name", ["ca.key", "cluster.json"])
@@ -174,12 +172,12 @@ def test_init_can_be_repeated_after_a_full_disk(run, monkeypatch, full_at):
             raise OSError(errno.ENOSPC, "No space left on device")
         source.replace(target)
 
-    assert "1. Install ledgermq on each machine" in twice(*HOSTS)
+    assert "1. Install the cluster" in twice(*HOSTS)
     handshake("n0", HOSTS[0])
     full_at = full_at.replace("ca.pem", "n3.bundle")
     said = twice(*HOSTS[:2], "new")
     assert "replacePeer -b RaftNode00 -i n2 -p n3-new:20911" in said
-    assert "copy them again: operator.profile" in said
+    assert "new addresses: operator.profile" in said
     assert read_profile(Path("prod/operator.profile")).name_servers.endswith(";new:9876")
 
 
@@ -191,17 +189,18 @@ class Machine:
         self.check = 0, ""
         places = {"ETC": self.etc, "STATE": self.state, "INSTALL": root / "opt/ledgermq"}
         for name, path in places.items():
-            patch.setattr(join, name, path)
+            for module in (join, placing):
+                patch.setattr(module, name, path, raising=False)
         user = pwd.struct_passwd(("ledgermq", "", os.getuid(), os.getgid(), "", "/", ""))
         patch.setattr(os, "geteuid", lambda: 0)
         patch.setattr(fit, "is_own_ip", HOSTS[0].__eq__)
-        patch.setattr(join.processes, "pids_of", lambda _: [])
+        patch.setattr(placing.processes, "pids_of", lambda _: [])
         patch.setattr(service, "own_installation", lambda: root)
         patch.setattr(service, "service_user", lambda: user)
         patch.setattr(service, "has_systemd", lambda: False)
         patch.setattr(service, "run", self._run)
 
-    def _run(self, command, user, home):
+    def _run(self, command, user, env):
         self.checked.append(Path(command[0]).name)
         return self.check
 
@@ -219,7 +218,9 @@ def test_without_systemd_join_prints_the_commands(run, machine):
     said = run("join", "prod/n0.bundle")
     assert machine.files() == files("n0")
     assert [p.name for p in machine.etc.iterdir() if p.stat().st_mode & 0o077] == ["ca.pem"]
-    assert machine.checked[:3] == re.findall(r"runuser -u ledgermq .*/(mq\w+) -c", said)
+    assert [*dict.fromkeys(machine.checked)] == re.findall(
+        r"runuser -u ledgermq .*/(mq\w+) -c", said
+    )
     assert "waits for n1 at 192.168.0.12, n2 at 192.168.0.13" in said
 
 
@@ -276,6 +277,8 @@ def test_join_refuses_a_certificate_without_the_group_address_in_use(run, machin
     run("init", "prod", "--floating-ip", "192.168.0.100")
     run("join", "prod/n0.bundle")
     before = machine.files()
+    run("init", "prod", "--floating-ip", "192.168.0.101")
+    handshake("n0", "192.168.0.100")  # the brokers change one at a time
     run("init", "prod", "--floating-ip", "")
     assert "Clients of 192.168.0.100 would refuse" in run("join", "prod/n0.bundle", code=1)
     assert machine.files() == before
@@ -350,7 +353,7 @@ def test_an_older_folder_closes_its_metrics_only_when_asked(run, machine):
     run("init", "prod")
     run("join", "prod/n0.bundle")
     assert not any(b"metricsToken" in text for text in machine.files().values())
-    assert "systemctl restart" in run("init", "prod", "--close-metrics")
+    assert "give Prometheus" in run("init", "prod", "--close-metrics")
     assert run("join", "prod/n0.bundle").count("Added metricsToken") == 3
     assert machine.files() == files("n0")
     [job] = yaml.safe_load(Path("prod/prometheus.yml").read_text())["scrape_configs"]

@@ -1,54 +1,33 @@
 """The four steps of docs/deploy.md and the recipes of docs/drills.md, on hosts with systemd.
 
-The hosts have installed a wheel. The operator has a host too, and reaches the others by ssh.
+The hosts begin empty. The operator has a host too, and reaches the others by ssh.
 """
 
-import os
 import re
 import shlex
-import shutil
-import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
 import yaml
 
 from tests.drill.fast_try import ROOT
-from tests.drill.hosts import Host, Lan, missing, run
-from tests.interop import grpc_clients, jvm
-from tests.interop.old_clients import python_package
+from tests.drill.production.site import (
+    MACHINES,
+    MARKS,
+    NEW,
+    OPERATOR,
+    UNITS,
+    Site,
+    served_certificates,
+    step,
+    type_block,
+)
+from tests.interop import jvm
 from tests.support import wait_until
-from tests.unit.docs.blocks import blocks_of, console_block
+from tests.unit.docs.blocks import console_block
 
-LACKS = [tool for tool in ("ssh", "sshd", "sudo", "iptables", "mvn") if not shutil.which(tool)]
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(1500),
-    pytest.mark.skipif(bool(missing() or LACKS), reason=missing() or f"needs {', '.join(LACKS)}"),
-]
+pytestmark = MARKS
 
-OPERATOR, *MACHINES, NEW = (f"192.168.0.{n}" for n in range(10, 15))
-JAVA_VERSION = "5.3.3"
-SERVE_SSH = """
-useradd --create-home --password '*' admin
-echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
-echo "127.0.0.1 $(hostname)" >>/etc/hosts
-mkdir -p /run/sshd
-printf '%s\\n' 'AuthorizedKeysFile /srv/key.pub' 'Subsystem sftp internal-sftp' >/srv/sshd_config
-systemd-run --quiet "$(command -v sshd)" -D -f /srv/sshd_config -h /srv/key
-"""
-USE_SSH = """Host *
-User admin
-IdentityFile /srv/key
-IdentitiesOnly yes
-StrictHostKeyChecking no
-UserKnownHostsFile /dev/null
-LogLevel QUIET
-ConnectionAttempts 10
-"""
 CLASSIC = """
 import org.apache.rocketmq.acl.common.*;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
@@ -105,103 +84,6 @@ SCRAPE = """import sys, urllib.request as r
 header = {"Authorization": f"Bearer {sys.argv[2]}"}
 print(r.urlopen(r.Request(f"http://{sys.argv[1]}/metrics", headers=header), timeout=10).read())
 """
-
-
-def step(word: str) -> str:
-    """The first block of docs/deploy.md, or else of docs/membership.md, that has this text."""
-    blocks = [*blocks_of(ROOT / "docs/deploy.md"), *blocks_of(ROOT / "docs/membership.md")]
-    return next(block.text for block in blocks if word in block.text)
-
-
-def type_block(host: Host, text: str, answers: str = "") -> str:
-    """Type a block; its commands read `answers`, and not the lines that follow."""
-    (host.root / "srv/answers").write_text(answers)
-    return host.type(f"{{\n{text}\n}} </srv/answers", text)
-
-
-class Site:
-    """Hosts on which ledgermq is installed at their first use."""
-
-    def __init__(self, lan: Lan, wheel: str) -> None:
-        self._lan, self._wheel, self._ready = lan, wheel, set[str]()
-        self.operator = self.host(OPERATOR)
-        (self.operator.root / "etc/ssh/ssh_config").write_text(USE_SSH)
-        self.operator.type('export PATH="/opt/ledgermq/bin:$PATH"', "the operator's PATH")
-
-    def host(self, address: str) -> Host:
-        host = self._lan.host(address)
-        if address not in self._ready:
-            self._ready.add(address)
-            type_block(host, step("pip install").replace("'.[dashboard]'", self._wheel))
-            type_block(host, SERVE_SSH)
-        return host
-
-    def type(self, text: str, answers: str = "") -> str:
-        return type_block(self.operator, text, answers)
-
-    def fails(self, command: str) -> str:
-        return self.type(f"if {command}; then false; fi")
-
-    def follow(self, printed: str) -> str:
-        """Type the commands that `init` has printed; one with sudo where its step says."""
-        shown, addresses = "", []
-        for line in printed.splitlines():
-            if not line.startswith("  "):
-                addresses = re.findall(r"192\.168\.0\.\d+", line)
-            elif line.startswith("  sudo"):
-                shown += "".join(type_block(self.host(each), line) for each in addresses)
-            else:
-                shown += self.type(line)
-        return shown
-
-    @contextmanager
-    def under_load(self) -> Iterator[None]:
-        log = self.operator.root / "srv/load.log"
-        log.write_text("")
-        self.type(f"ledgermq load >/srv/{log.name} 2>&1 & load=$!")
-        wait_until(lambda: re.search("received [1-9]", log.read_text()), 60, "the load")
-        yield
-        self.type(f"kill $load; wait $load || {{ cat /srv/{log.name}; false; }}")
-        assert re.search(r"lost 0\nNothing is lost.\n", log.read_text()), log.read_text()
-
-
-@pytest.fixture(scope="module")
-def wheels(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel and those of its dependencies, built without a compiler."""
-    folder = tmp_path_factory.mktemp("wheels")
-    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "-w", str(folder), str(ROOT)]
-    subprocess.run(pip, check=True, timeout=300, env=os.environ | {"HATCH_BUILD_NO_HOOKS": "true"})
-    run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / "key")
-    return folder
-
-
-@pytest.fixture(scope="module")
-def libraries() -> dict[str, str]:
-    """Fetch the clients first, because the hosts have no way out."""
-    return {
-        "classic": jvm.class_path(JAVA_VERSION, "rocketmq-tools"),
-        "grpc": jvm.class_path(grpc_clients.JAVA_VERSION, "rocketmq-client-java"),
-        "python": str(python_package(grpc_clients.PYTHON, with_dependencies=True)),
-    }
-
-
-@pytest.fixture
-def site(wheels: Path, libraries: dict[str, str], tmp_path: Path) -> Iterator[Site]:
-    def prepare(root: Path) -> None:
-        (root / "srv/ledgermq").mkdir(parents=True)
-        shutil.copytree(wheels, root / "wheels")
-        for name in ("key", "key.pub"):
-            shutil.copy(wheels / name, root / "srv")
-
-    lan = Lan(tmp_path, {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": "/wheels"}, prepare)
-    try:
-        [wheel] = wheels.glob("ledgermq-*.whl")
-        opened = Site(lan, f"/wheels/{wheel.name}")
-        for address in MACHINES:
-            opened.host(address)
-        yield opened
-    finally:
-        lan.close()
 
 
 def check_programs(site: Site, libraries: dict[str, str]) -> None:
@@ -271,17 +153,13 @@ def check_stranger(site: Site) -> None:
         site.type(f"ssh {MACHINES[0]} 'sudo test -r {name} && ! test -r {name}'")
 
 
-def served_certificates(site: Site, addresses: list[str]) -> set[str]:
-    show = "import ssl, sys; print(hash(ssl.get_server_certificate((sys.argv[1], sys.argv[2]))))"
-    places = [f"{address} {port}" for address in addresses for port in (9876, 10911, 8081)]
-    return {site.type(f"PYTHONHASHSEED=0 python -c '{show}' {place}") for place in places}
-
-
-def test_from_empty_machines_to_a_replacement_and_a_renewal(site, libraries):
+def test_from_empty_machines_to_a_replacement_and_a_renewal(libraries, site):
     site.type(step("ledgermq init"))
-    joined = site.type(step("ledgermq join"))
-    assert re.search(r"waits for .*n1.*n2", joined), joined
-    assert "n2 is ready" in joined, joined
+    assert "Nothing was changed" in site.fails("ledgermq apply prod --package /wheels", "n\n")
+    assert not site.at(MACHINES[0], "ls -A /opt /etc /var/lib | grep ledgermq || true")
+    said = site.type(step("ledgermq apply"), "y\n")
+    assert re.search(r"lost +0\n(.*\n)*Verdict: passed", said), said
+    assert "compiled" in site.at(MACHINES[0], "/opt/ledgermq/bin/mqbroker --version")
     assert site.type(step("LEDGERMQ_PROFILE")).count("FOLLOWER") == 2
     said = site.type(step("ledgermq drill"), "y\n")
     assert re.search(r"lost +0\n(.*\n)*Warning: .* no group address.*\nVerdict: passed", said), said
@@ -292,23 +170,20 @@ def test_from_empty_machines_to_a_replacement_and_a_renewal(site, libraries):
     check_programs(site, libraries)
     check_stranger(site)
 
+    assert "has the C extensions" not in site.apply(), "the same build stays"
     site.host(NEW)
     with site.under_load():
-        site.follow(site.type(step(NEW)))
+        said = site.type(step(NEW), "y\n")
+        assert f"Stopped the servers of {MACHINES[2]}" in said, said
         members = [*MACHINES[:2], NEW]
-        old = served_certificates(site, members)
-        show_pids = (
-            "systemctl show -p MainPID ledgermq-namesrv ledgermq-broker@broker ledgermq-proxy"
-        )
-        pids = site.host(NEW).type(show_pids, "pids")
-        assert "Installed /etc/ledgermq/server.pem" in site.follow(site.type(step("init prod\n")))
+        old, pids = served_certificates(site, members), site.pids(members)
+        assert "Installed server.pem" in site.type(step("init prod\n"), "y\n")
         wait_until(lambda: not old & served_certificates(site, members), 30, "new certificates")
-        assert site.host(NEW).type(show_pids, "pids") == pids
-    assert re.findall(r" (n\d) ", site.type("mqadmin groupStatus | sort -k 2")) == [
-        "n0",
-        "n1",
-        "n3",
-    ]
+        assert site.pids(members) == pids
+        assert "fileReservedTime: (no line) -> 168" in site.type(step("fileReservedTime"), "y\n")
+    assert site.members() == ["n0", "n1", "n3"]
+    assert site.pids([MACHINES[2]]) == ["0"] * 3
+    site.at(MACHINES[2], "ls /var/lib/ledgermq/broker/store/*")
     assert "Verdict: passed" in site.type("ledgermq drill --yes --max-pause 3s")
     site.type("mqadmin doctor")
     check_lost_folder(site, members)
@@ -318,14 +193,13 @@ def check_lost_folder(site: Site, members: list[str]) -> None:
     """A client with the old CA works until the last step, and the messages stay."""
     old = served_certificates(site, members)
     site.type("mv prod lost")
-    printed = site.type(console_block(ROOT / "docs/reference/deployment.md", "--recover"))
-    joins, _, renewal = printed.partition("2. Give every client")
+    site.type(console_block(ROOT / "docs/reference/deployment.md", "--recover"))
     with site.under_load():
-        site.follow(joins)
+        assert "restart" not in site.apply(), "the operator's own keys have returned"
         site.type("LEDGERMQ_PROFILE=lost/shop.profile mqadmin sendMessage -t Orders -p 1")
         assert served_certificates(site, members) == old
-        site.type("cp prod/ca.pem lost/")
-        site.follow(site.follow(renewal))
+        site.type("cp prod/ca.pem lost/; ledgermq init prod --new-certificates")
+        assert "Clients that lack the folder's present ca.pem" in site.apply()
         wait_until(lambda: not old & served_certificates(site, members), 30, "new certificates")
     site.type("LEDGERMQ_PROFILE=lost/shop.profile mqadmin sendMessage -t Orders -p 1")
     assert "Verdict: passed" in site.type(step("ledgermq drill"), "y\n")
@@ -340,33 +214,46 @@ def test_names_a_floating_ip_and_plain_clients(site):
             file.write(lines)
     options = "--name mq.example.com --floating-ip 192.168.0.100 --allow-plain"
     printed = site.type(f"ledgermq init prod {' '.join(names)} {options}")
+    site.apply()
     site.type(f"scp prod/n1.bundle {names[0]}:")
     wrong = site.fails(f"ssh {names[0]} sudo /opt/ledgermq/bin/ledgermq join n1.bundle")
     assert "Use n0.bundle here" in wrong
-    said = site.follow(printed.replace("ledgermq drill", "ledgermq drill --yes"))
+    said = site.type("\n".join(re.findall(r"(?m)^  .*", printed)[1:]), "y\n")
     assert "Verdict: passed" in said, said
     assert "no group address" not in said
     assert '"mq.example.com:8081"' in said
     site.type("env tls.enable=false mqadmin sendMessage -t Orders -p plain")
     site.type("mqadmin brokerStatus -b 192.168.0.100:10911")
 
-    # A new machine at the address of a lost one needs only the same bundle.
-    units = "ledgermq-namesrv ledgermq-broker@broker ledgermq-proxy"
-    lost = f"systemctl stop {units}; rm -r /etc/ledgermq /var/lib/ledgermq"
-    type_block(site.host(MACHINES[2]), lost)
-    assert "n2 is ready" in site.follow(next(x for x in printed.splitlines() if "n2.bundle" in x))
+    # A new machine at the address of a lost one needs nothing more.
+    site.at(MACHINES[2], f"systemctl stop {UNITS}; rm -r /etc/ledgermq /var/lib/ledgermq")
+    site.apply()
+
+    site.type("ledgermq init prod --floating-ip 192.168.0.101 --tls-only")
+    with site.under_load():
+        said = site.apply()
+    assert "Clients without TLS will be cut off" in said
+    assert "Clients that cannot reach 192.168.0.101:10911" in said
+    site.fails("env tls.enable=false mqadmin sendMessage -t Orders -p plain")
+    site.type("mqadmin brokerStatus -b 192.168.0.101:10911")
+    assert not any("0.100/" in site.at(each, "ip address") for each in MACHINES)
+    site.at(MACHINES[0], "systemctl cat ledgermq-broker@broker | grep '0.101 down'")
     site.type("mqadmin doctor")
 
 
-def test_ipv6_without_systemd_and_what_join_refuses(site):
+def test_join_with_ipv6_without_systemd_and_what_it_refuses(site):
     addresses = [f"fd00::{n}" for n in (10, 11, 12, 13)]
     for old, new in zip((OPERATOR, *MACHINES), addresses, strict=True):
         site.host(old).type(f"ip address add {new}/64 dev eth0 nodad", "IPv6")
-    printed = site.type(f"ledgermq init prod {' '.join(addresses[1:])}")
-    *with_systemd, last = (line for line in printed.splitlines() if "scp " in line)
-    site.follow("\n".join(with_systemd))
-    site.type(last.partition(" && ")[0])
-    host, join = site.host(MACHINES[2]), "/opt/ledgermq/bin/ledgermq join ~admin/n2.bundle"
+    site.type(f"ledgermq init prod {' '.join(addresses[1:])}")
+    by_hand = console_block(ROOT / "docs/reference/deployment.md", "ledgermq join")
+    by_hand = by_hand.replace("'.[dashboard]'", "/wheels/ledgermq-*.whl")
+    for number, address in enumerate(MACHINES):
+        site.type(f"scp prod/n{number}.bundle {address}:")
+        steps = by_hand.replace("n0.bundle", f"~admin/n{number}.bundle")
+        said = site.at(address, steps if number < 2 else steps.rstrip().rpartition("\n")[0])
+        assert number or re.search(r"waits for .*n1.*n2", said), said
+    host, join = site.host(MACHINES[2]), "/opt/ledgermq-1/bin/ledgermq join ~admin/n2.bundle"
 
     def refusal(command: str) -> str:
         return type_block(host, f"if {command}; then false; fi")

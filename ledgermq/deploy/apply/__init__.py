@@ -1,0 +1,1 @@
+"""`ledgermq apply`: makes the machines match the folder of `init`, over ssh."""

@@ -1,0 +1,162 @@
+"""One ssh connection to a machine, over which functions run there as root."""
+
+import getpass
+import json
+import os
+import queue
+import shlex
+import subprocess
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Final, ParamSpec, TypeVar, cast, get_type_hints
+
+import msgspec
+
+from ledgermq.tooling.command_line import tell
+from ledgermq.tooling.errors import CommandError
+
+from . import installer
+from .installer import LINK, REPLY
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+# The longest call compiles the C extensions.
+_CALL_S, _BEAT_S, _CLOSE_S = 1800, 5, 20
+_PROMPT: Final = "ledgermq-password:"
+_PYTHONS: Final = f"{LINK}/bin/python /usr/bin/python3 /usr/bin/python3.1[1-9] python3"
+_LOADER: Final = (
+    f'import json, sys; print("\\n{REPLY}[]", flush=True); exec(json.loads(sys.stdin.readline()))'
+)
+_AS_ROOT: Final = (
+    f"for p in {_PYTHONS}; do"
+    ' "$p" -c "import sys; sys.exit(sys.version_info < (3, 11))" 2>/dev/null'
+    f' && exec "$p" -I -c {shlex.quote(_LOADER)}; done;'
+    ' echo "Install Python 3.11 or newer." >&2'
+)
+_LOGIN: Final = f'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -S -p {_PROMPT} -- "$@"; fi'
+_SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=10", "--")
+
+
+class LostError(CommandError):
+    """The connection has ended, or could not be made."""
+
+
+class UnreachableError(LostError):
+    """ssh has not reached the machine."""
+
+
+class Password:
+    """The password for sudo, which is asked for once if it fits all machines."""
+
+    def __init__(self) -> None:
+        self._text: str | None = None
+
+    def get(self, host: str, *, was_refused: bool) -> str:
+        """Return it; raises CommandError if nobody can type it."""
+        if self._text is None or was_refused:
+            try:
+                self._text = getpass.getpass(f"Password for sudo on {host}: ")
+            except EOFError as e:
+                raise CommandError(
+                    f"sudo on {host} needs a password. Run this command in a terminal, or log in"
+                    " as a user whose sudo needs none."
+                ) from e
+        return self._text
+
+
+class Link:
+    """The connection to a machine; `open` it first."""
+
+    def __init__(self, host: str) -> None:
+        self.host = host
+        # Replies and prompts; None marks the end of an output.
+        self._lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()
+        self._writing, self._is_closed = threading.Lock(), threading.Event()
+        remote = shlex.join(["sh", "-c", _LOGIN, "sh", "sh", "-c", _AS_ROOT])
+        try:
+            self._ssh = subprocess.Popen(
+                [*_SSH, host, remote],
+                stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+            )  # fmt: skip
+        except OSError as e:
+            raise CommandError(f"Cannot run ssh: {e.strerror}. Install OpenSSH's client.") from e
+        self._errors = threading.Thread(target=self._read, args=[self._ssh.stderr], daemon=True)
+        self._errors.start()
+        threading.Thread(target=self._read, args=[self._ssh.stdout], daemon=True).start()
+
+    def open(self, password: Password) -> None:
+        """Become root, and start the installer.
+
+        Raises:
+            UnreachableError: ssh has failed.
+            CommandError: sudo or Python has.
+        """
+        was_asked = False
+        try:
+            while self._next() == _PROMPT:
+                self._write(password.get(self.host, was_refused=was_asked))
+                was_asked = True
+        except LostError as e:
+            if self._ssh.wait() == 255:
+                raise UnreachableError(f"ssh cannot reach {self.host}.") from e
+            raise CommandError(f"Cannot run Python as root on {self.host}; see above.") from e
+        self._write(json.dumps(Path(installer.__file__).read_text()))
+        threading.Thread(target=self._beat, daemon=True).start()
+
+    def call(self, function: Callable[_P, _R], *arguments: _P.args, **_: _P.kwargs) -> _R:
+        """Run a function of `installer`, `on_machine` or `watch` there, with positional arguments.
+
+        Raises:
+            CommandError: it has failed; the text begins with the host.
+        """
+        module = function.__module__.rpartition(".")[2]
+        self._write(msgspec.json.encode([module, function.__name__, arguments]).decode())
+        error, result = msgspec.json.decode(self._next())
+        if error:
+            raise CommandError(f"{self.host}: {error}")
+        return cast("_R", msgspec.convert(result, get_type_hints(function)["return"]))
+
+    def close(self) -> None:
+        """End the connection, and with it the machine's lock."""
+        self._is_closed.set()
+        assert self._ssh.stdin
+        with suppress(OSError, subprocess.TimeoutExpired):
+            self._ssh.stdin.close()
+            self._ssh.wait(_CLOSE_S)
+        self._ssh.kill()
+        self._ssh.wait()
+
+    def _next(self) -> str:
+        with suppress(queue.Empty):
+            if (line := self._lines.get(timeout=_CALL_S)) is not None:
+                return line
+        self._lines.put(None)
+        self._errors.join(1)  # It prints the cause.
+        raise LostError(
+            f"The connection to {self.host} has ended. Run the same command again to continue."
+        )
+
+    def _write(self, line: str) -> None:
+        assert self._ssh.stdin
+        with self._writing, suppress(OSError, ValueError):  # `_next` reports the end
+            self._ssh.stdin.write(f"{line}\n".encode())
+            self._ssh.stdin.flush()
+
+    def _beat(self) -> None:
+        while not self._is_closed.wait(_BEAT_S):
+            self._write("")
+
+    def _read(self, output: IO[bytes]) -> None:
+        prompt, rest = _PROMPT.encode(), b""
+        with output:
+            while chunk := os.read(output.fileno(), 1 << 16):
+                *lines, rest = (rest + chunk).replace(prompt, b"\n%b\n" % prompt).split(b"\n")
+                for line in (each.decode(errors="replace").strip() for each in lines):
+                    if line == _PROMPT or line.startswith(REPLY):
+                        self._lines.put(line.removeprefix(REPLY))
+                    elif line:
+                        tell(f"{self.host}: {line}")
+        if output is self._ssh.stdout:
+            self._lines.put(None)

@@ -1,0 +1,50 @@
+"""The steps from the present members of `init`'s broker group to the folder's. No I/O."""
+
+from collections.abc import Collection, Sequence
+from itertools import zip_longest
+from typing import NamedTuple
+
+from ledgermq.deploy.plan import GROUP, Machine, Plan
+from ledgermq.tooling.errors import CommandError
+
+
+class Step(NamedTuple):
+    """A change of one member: one comes, one leaves, or both."""
+
+    new: Machine | None
+    old: Machine | None
+
+    def __str__(self) -> str:
+        new, old = (each and f"{each.node} at {each.host}" for each in (self.new, self.old))
+        return f"{new} replaces {old}" if new and old else f"add {new}" if new else f"remove {old}"
+
+
+def steps_of(plan: Plan, members: Sequence[str], voters: Collection[str]) -> list[Step]:
+    """Return the steps; `members` are entries of dLegerPeers, and `voters` their ids.
+
+    Raises:
+        CommandError: the folder does not explain the present members.
+    """
+    known = {each.peer for each in (*plan.machines, *plan.former)}
+    coming = [m for m in plan.machines if m.peer not in members or m.node not in voters]
+    strange = [f"has the member {peer}" for peer in members if peer not in known] + [
+        f"lacks the member {each.peer}"
+        for each in coming
+        if each.peer not in members and not (each.is_added or each.replaces)
+    ]
+    if strange:
+        raise CommandError(
+            f"{GROUP} {strange[0]}, which the folder does not explain. Use the copy of the folder"
+            " that has made this change, or undo the change with mqadmin, or write a new folder"
+            " with `ledgermq init --recover`."
+        )
+    former = [each for each in plan.former if each.peer in members]
+    leaving = [each for each in former if each.node in voters]
+    # An interrupted replacement leaves one voter too many.
+    if len(leaving) > len(coming) + 1:
+        raise CommandError(
+            f"`apply` does not shrink a broker group. Remove {', '.join(m.node for m in leaving)}"
+            f" one at a time, and repeat it: mqadmin removePeer -b {GROUP} -i {leaving[0].node}"
+        )
+    without_vote = [Step(None, each) for each in former if each not in leaving]
+    return without_vote + [Step(new, old) for new, old in zip_longest(coming, leaving)]

@@ -1,0 +1,188 @@
+"""What the agent reads and changes on its own machine."""
+
+import re
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import psutil
+
+from ledgermq.base.config.properties import decode, rewrite
+from ledgermq.base.flush import write_durably
+from ledgermq.deploy import fit, placing, service
+from ledgermq.deploy.bundle import CONFS, BrokerConf, values_in
+from ledgermq.deploy.confs import BROKER_CONF, CA_FILE, ETC, INSTALL, SERVER_FILE, kind_of
+from ledgermq.deploy.record import RECORD_FILE, Applied, Change, Record, Values, record_in
+from ledgermq.deploy.service import unit_of
+from ledgermq.process import loaded
+from ledgermq.tooling import processes, ready
+from ledgermq.tooling.errors import CommandError
+
+from . import units
+from .facts import Edit, Facts, Progress, Server
+from .installer import PREVIOUS
+
+_OWN: Final = Path(sys.prefix).resolve()
+_PRIVATE_KEY: Final = re.compile(rb"(?s)-----BEGIN [A-Z ]*PRIVATE KEY.*?END [A-Z ]*KEY-----")
+
+
+def survey() -> Facts:
+    """Return the state of this machine."""
+    names = {*CONFS, *(path.name for path in ETC.glob("[!.]*.conf"))}
+    servers = {name: server for name in sorted(names) if (server := _server(name))}
+    files = _present(*servers, *(() if servers.keys() & CONFS else CONFS), CA_FILE, SERVER_FILE)
+    if SERVER_FILE in files:
+        files[SERVER_FILE] = _PRIVATE_KEY.sub(b"", files[SERVER_FILE])
+    old, edited = units.differing()
+    names_of = ([path.name for path in paths] for paths in (old, edited))
+    return Facts(servers, files, _record(), INSTALL.resolve() == _OWN, *names_of)
+
+
+def _server(name: str) -> Server | None:
+    state = units.state_of(unit_of(name))
+    if state.pid:
+        is_old = not processes.command_line(state.pid).startswith((f"{_OWN}/", f"{INSTALL}/"))
+        return Server(state.pid, _is_current(name, state.pid), is_old)
+    return Server() if state.is_enabled else None
+
+
+def _is_current(name: str, pid: int) -> bool:
+    return loaded.is_current(ETC / name, pid, str(placing.home_of(name)))
+
+
+def _present(*names: str) -> dict[str, bytes]:
+    return {name: (ETC / name).read_bytes() for name in names if (ETC / name).exists()}
+
+
+def _record() -> Record:
+    return record_in(_present(RECORD_FILE), str(ETC))
+
+
+def _save(record: Record) -> None:
+    write_durably(ETC / RECORD_FILE, msgspec.json.format(msgspec.json.encode(record)) + b"\n")
+
+
+def new_certificates(bundle: str, files: dict[str, bytes], broker: bytes) -> dict[str, bytes]:
+    """Return the certificate files that change; `broker` is the future broker.conf.
+
+    Raises:
+        CommandError: the bundle does not fit this machine.
+    """
+    path, present = Path(bundle), _present(CA_FILE, SERVER_FILE, *CONFS)
+    fit.check_machine(path, BrokerConf(values_in(files[BROKER_CONF])))
+    fit.check_cluster(path, files, present, needs_ca=True)
+    future = present | {BROKER_CONF: broker}
+    # All machines get a new CA before any gets a certificate, so both can come in one run.
+    found = fit.new_certificates(path, files, future)
+    found |= fit.new_certificates(path, files, future | found)
+    return {name: data for name, data in found.items() if data != present.get(name)}
+
+
+def check(edits: list[Edit], certificates: dict[str, bytes]) -> None:
+    """Let the new release's servers check their future files; nothing changes."""
+    edits = [edit for edit in edits if kind_of(edit.name) != "dashboard"]
+    changes = {edit.name: edit.after for edit in edits if edit.after != edit.before}
+    present = {edit.name: edit.before for edit in edits if edit.before is not None}
+    with placing.reporting_files(ETC):
+        placing.check_as(service.service_user(), present, certificates | changes)
+
+
+def prepare() -> None:
+    """Create the user and the folders, where they are missing."""
+    with placing.reporting_files(ETC):
+        placing.make_folders(service.service_user(), _OWN)
+
+
+def place_certificate(name: str, data: bytes) -> None:
+    """Write a certificate file; the servers load it by themselves."""
+    with placing.reporting_files(ETC):
+        placing.place(name, data, service.service_user())
+
+
+def mark(change: Change, managed: dict[str, Values]) -> None:
+    """Record the folder's state, and the managed keys of files that need no change."""
+    record = _record()
+    record.change = change
+    for name, values in managed.items():
+        record.files[name] = msgspec.structs.replace(
+            record.files.get(name, Applied()), values=values
+        )
+    _save(record)
+
+
+def confirm(name: str) -> None:
+    """Record that a server works with its file, which is then no longer put back."""
+    record = _record()
+    if (applied := record.files.get(name)) and applied.undo:
+        record.files[name] = Applied(applied.values)
+        _save(record)
+
+
+def place(edits: list[Edit]) -> None:
+    """Give the machine the new release, its units, and these files. No server stops."""
+    record, user = _record(), service.service_user()
+    with placing.reporting_files(ETC):
+        for edit in edits:
+            if _present(edit.name).get(edit.name) not in {edit.before, edit.after}:
+                raise CommandError(
+                    f"{ETC / edit.name} has changed meanwhile. Run the same command again."
+                )
+            # The record comes first, so an interruption cannot lose the old values.
+            record.files[edit.name] = edit.applied_after(record.files.get(edit.name, Applied()))
+            _save(record)
+            if edit.after != edit.before:
+                placing.place(edit.name, edit.after, user)
+        if (previous := INSTALL.resolve()) != _OWN:
+            _link(_OWN / PREVIOUS, previous)
+            _link(INSTALL, _OWN)
+        units.update()
+
+
+def _link(path: Path, target: Path) -> None:
+    (new := path.with_name(f".{path.name}.new")).unlink(missing_ok=True)
+    new.symlink_to(target)
+    new.replace(path)
+
+
+def enable() -> None:
+    """Let the three servers of a new machine start at boot."""
+    service.require(["systemctl", "enable", *map(unit_of, CONFS)])
+
+
+def put_back(name: str) -> list[str]:
+    """Give the keys of an unproven change their old values, and return them."""
+    record = _record()
+    if not (applied := record.files.get(name)) or not applied.undo:
+        return []
+    with placing.reporting_files(ETC):
+        text = rewrite(decode((ETC / name).read_bytes()), applied.undo)
+        placing.place(name, text.encode(errors="surrogateescape"), service.service_user())
+        record.files[name] = Applied(applied.values_before)
+        _save(record)
+        units.update()
+    return sorted(applied.undo)
+
+
+def restart(name: str) -> int:
+    """Restart a server, and return its pid; 0 if it has failed at once."""
+    # systemd refuses to start a unit that has failed too often.
+    service.run(["systemctl", "reset-failed", unit_of(name)])
+    code, _ = service.run(["systemctl", "restart", unit_of(name)])
+    return 0 if code else units.state_of(unit_of(name)).pid
+
+
+def progress(name: str, pid: int) -> Progress:
+    """Return how far the server with this pid is."""
+    with suppress(psutil.Error):
+        if pid and units.state_of(unit_of(name)).pid == pid:
+            process, kind = psutil.Process(pid), kind_of(name)
+            if not _is_current(name, pid):
+                trouble = f"has not loaded {ETC / name}"
+            else:
+                trouble = "" if kind == "dashboard" else ready.state_of(kind, pid, alive=True)[1]
+            disk = process.io_counters()
+            used_s = sum(process.cpu_times()[:2])
+            return Progress(trouble, False, used_s, disk.read_bytes + disk.write_bytes)
+    return Progress(f"has ended. Its last lines:\n{service.last_lines(unit_of(name))}", True)

@@ -1,0 +1,88 @@
+"""The operator's own release, as the machines get it."""
+
+import io
+import os
+import re
+import tarfile
+from collections.abc import Collection, Iterator
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+import ledgermq
+from ledgermq import __version__
+from ledgermq.deploy.service import shipped_folder
+from ledgermq.tooling.errors import BadInputError
+
+from .installer import build_of
+
+_PACKAGE: Final = Path(ledgermq.__file__).parent
+# A wheel has the files for its own build in the package, and a checkout has them at its top.
+_SOURCE: Final = _PACKAGE / "source" if (_PACKAGE / "source").is_dir() else _PACKAGE.parent
+_BUILD_FILES: Final = ("pyproject.toml", "hatch_build.py", "CHANGELOG.md", "LICENSE", "NOTICE")
+_AT_THE_TOP: Final = {"broker", "client", "conf", "dledger", "examples", "namesrv"}
+
+
+def order_of(version: str) -> tuple[int, ...]:
+    """Return what sorts versions."""
+    return tuple(map(int, re.findall(r"\d+", version)[:3]))
+
+
+def upgrade_steps(version: str) -> str:
+    """Return the changelog's steps for the releases after this one."""
+    newer = (_SOURCE / "CHANGELOG.md").read_text().partition(f"\n## {version} ")[0]
+    return "\n".join(re.findall(r"(?ms)^### Upgrade from .*?(?=^## |\Z)", newer)).strip()
+
+
+class Package:
+    """The source of this release, or else a wheel, an sdist or a folder of wheels of it."""
+
+    def __init__(self, given: Path | None) -> None:
+        self.given, self.build = given, build_of(_PACKAGE)
+        if given and given.is_dir() and not any(given.glob(f"ledgermq-{__version__}-*.whl")):
+            raise BadInputError(
+                f"{given} has no wheel of ledgermq {__version__}. Fill it on a machine like the"
+                " servers, in this release's source: pip wheel -w FOLDER '.[dashboard]'"
+            )
+
+    def may_be_compiled(self, can_compile: bool) -> bool:
+        """Whether it may give C extensions on a machine that has a compiler, or has none."""
+        if not self.given:
+            return can_compile
+        paths = self.given.glob("ledgermq-*.whl") if self.given.is_dir() else [self.given]
+        return any(can_compile if p.suffix != ".whl" else "-none-any" not in p.name for p in paths)
+
+    def pip_arguments(self, extras: Collection[str]) -> list[str]:
+        """Return what follows `pip install`, in the folder of the unpacked `archive`."""
+        named = f"[{','.join(sorted(extras))}]" if extras else ""
+        if self.given and self.given.is_dir():
+            return ["--no-index", "--find-links", "files", f"ledgermq{named}=={__version__}"]
+        return [f"./files/{self.given.name}{named}" if self.given else f"./files{named}"]
+
+    @cached_property
+    def archive(self) -> bytes:
+        """A tar file with the folder `files`."""
+        packed = io.BytesIO()
+        try:
+            with tarfile.open(
+                fileobj=packed, mode="w:gz", compresslevel=1, dereference=True
+            ) as archive:
+                for name, path in self._files():
+                    archive.add(path, f"files/{name}")
+        except OSError as e:
+            raise BadInputError(f"Cannot read {e.filename}: {e.strerror}.") from e
+        return packed.getvalue()
+
+    def _files(self) -> Iterator[tuple[str, Path]]:
+        if self.given:
+            paths = self.given.glob("*.whl") if self.given.is_dir() else [self.given]
+            yield from ((path.name, path) for path in paths)
+            return
+        yield from ((name, _SOURCE / name) for name in _BUILD_FILES)
+        units = (path for path in shipped_folder().iterdir() if path.is_file())
+        yield from ((f"deploy/{path.name}", path) for path in units)
+        for folder, _, names in os.walk(_PACKAGE, followlinks=True):
+            for path in (Path(folder, name) for name in names):
+                top = (inside := path.relative_to(_PACKAGE)).parts[0]
+                if top not in {"source", "units"} and path.suffix not in {".pyc", ".so", ".c"}:
+                    yield str(inside if top in _AT_THE_TOP else "ledgermq" / inside), path

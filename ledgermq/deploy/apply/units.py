@@ -1,0 +1,65 @@
+"""Keeps a machine's systemd units at those of the new release, unless the operator edited them."""
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from ledgermq.deploy import placing, service
+from ledgermq.deploy.bundle import BrokerConf, values_in
+from ledgermq.deploy.confs import BROKER_CONF, ETC, INSTALL
+from ledgermq.deploy.service import DROP_IN, is_unit_of
+from ledgermq.process import loaded
+
+
+class UnitState(NamedTuple):
+    """A unit; `pid` is 0 unless it is active."""
+
+    is_enabled: bool
+    pid: int
+
+
+def state_of(unit: str) -> UnitState:
+    """Ask systemd."""
+    _, shown = service.run(["systemctl", "show", "-p", "UnitFileState,ActiveState,MainPID", unit])
+    found = dict(re.findall(r"(?m)^(\w+)=(.*)$", shown))
+    pid = int(found["MainPID"]) if found.get("ActiveState") == "active" else 0
+    return UnitState(found.get("UnitFileState") == "enabled", pid)
+
+
+def differing() -> tuple[dict[Path, bytes | None], list[Path]]:
+    """Return the future content of the units to replace, None to remove one; and the edited ones.
+
+    The only drop-in among them is the one for the floating IP, which `join` has written.
+    """
+    broker = ETC / BROKER_CONF
+    floating_ip = BrokerConf(values_in(broker.read_bytes() if broker.exists() else b"")).floating_ip
+    wanted: dict[Path, bytes | None] = {DROP_IN: None, **service.unit_files(floating_ip)}
+    shipped = INSTALL.parent.glob(f"{INSTALL.name}*/lib/python*/site-packages/ledgermq/units/*")
+    ours = {_without_ip(path.read_bytes()) for path in shipped}
+    old, edited = {}, []
+    for path, text in wanted.items():
+        present = path.read_bytes() if path.exists() else None
+        if present == text:
+            continue
+        if not path.is_symlink() and (present is None or _without_ip(present) in ours):
+            old[path] = text
+        elif text:
+            edited.append(path)
+    return old, edited
+
+
+def _without_ip(unit: bytes) -> bytes:
+    return re.sub(rb"(?<=mqaddress ip )\S+", b"", unit)
+
+
+def update() -> None:
+    """Replace the old units; their servers then count as not current."""
+    for path, text in differing()[0].items():
+        for name in (conf.name for conf in ETC.glob("[!.]*.conf")):
+            if is_unit_of(path.name, name):
+                loaded.forget(placing.home_of(name))
+        if text is None:
+            path.unlink()
+        else:
+            placing.place_unit(path, text)
+    service.require(["systemctl", "daemon-reload"])

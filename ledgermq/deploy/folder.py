@@ -1,0 +1,89 @@
+"""The files in the folder of `init` that both `init` and `apply` use."""
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ledgermq.base.config.properties import rewrite
+from ledgermq.base.flush import write_durably
+from ledgermq.tooling.errors import CommandError
+
+from .bundle import CONFS
+from .confs import OPTION_KEYS
+from .plan import VERSION, Plan
+from .record import Applied, Change, Record
+
+PLAN_FILE: Final = "cluster.json"
+# The state in which this copy of the folder was applied last.
+CHANGE_FILE: Final = "last-change"
+# It has the operator's own keys, in one file for each kind of server.
+SETTINGS_FOLDER: Final = "settings"
+_FIRST_LINES: Final = "# Your own keys for each mq{}, as key=value. `ledgermq apply` sets them.\n"
+
+
+def read_plan(folder: Path) -> Plan | None:
+    """Return the plan, or None if the folder has none.
+
+    Raises:
+        CommandError: it cannot be used.
+    """
+    path = folder / PLAN_FILE
+    try:
+        plan = msgspec.json.decode(path.read_bytes(), type=Plan)
+    except FileNotFoundError:
+        return None
+    except OSError as e:
+        raise CommandError(f"Cannot read {path}: {e.strerror}.") from e
+    except msgspec.DecodeError as e:
+        raise CommandError(f"{path} is damaged: {e}. Restore it from your backup.") from e
+    if plan.version > VERSION:
+        raise CommandError(f"A newer ledgermq has written {path}. Use that version.")
+    return replace(plan, version=VERSION)
+
+
+def _write_settings(folder: Path) -> None:
+    (folder / SETTINGS_FOLDER).mkdir(0o700, exist_ok=True)
+    for name in CONFS:
+        if not (path := folder / SETTINGS_FOLDER / name).exists():
+            write_durably(path, _FIRST_LINES.format(path.stem).encode())
+
+
+def write_plan(folder: Path, plan: Plan) -> None:
+    """Write the plan, and the missing files for the operator's own keys."""
+    _write_settings(folder)
+    encoded = msgspec.json.encode(plan, order="deterministic")
+    write_durably(folder / PLAN_FILE, msgspec.json.format(encoded) + b"\n")
+
+
+def read_change(folder: Path) -> Change:
+    """Return the folder's last change; raises CommandError if it cannot be used."""
+    path = folder / CHANGE_FILE
+    try:
+        number, digest = path.read_text().split()
+        return Change(int(number), digest)
+    except FileNotFoundError:
+        return Change()
+    except (OSError, ValueError) as e:
+        raise CommandError(f"Cannot use {path}: {e}. Restore it, or remove it.") from e
+
+
+def write_change(folder: Path, change: Change) -> None:
+    """Write the folder's last change, and its missing files for keys; raises CommandError."""
+    try:
+        _write_settings(folder)
+        write_durably(folder / CHANGE_FILE, f"{change.number} {change.digest}\n".encode())
+    except OSError as e:
+        raise CommandError(f"Cannot write {folder / CHANGE_FILE}: {e.strerror}.") from e
+
+
+def write_recovered(folder: Path, record: Record) -> None:
+    """Write the own keys and the last change of a lost folder, from a machine's record."""
+    for name in CONFS:
+        values = record.files.get(name, Applied()).values
+        own = {key: value for key, value in values.items() if key not in OPTION_KEYS}
+        path = folder / SETTINGS_FOLDER / name
+        write_durably(path, rewrite(path.read_text(), own).encode())
+    if record.change.number:
+        write_change(folder, record.change)

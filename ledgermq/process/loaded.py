@@ -1,0 +1,42 @@
+"""A file in a service's folder that tells `ledgermq apply` what its server has loaded."""
+
+import hashlib
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from ledgermq import __version__
+from ledgermq.base.config.properties import decode, parse_all
+from ledgermq.base.errors import CallerError
+
+_FILE: Final = ".loaded"
+_INSTALLATION: Final = os.path.realpath(sys.prefix), __version__
+# systemd sets it to the folder of a unit's StateDirectory=.
+FOLDER_VARIABLE: Final = "STATE_DIRECTORY"
+
+
+def save(file: Path | None) -> None:
+    """Record that this process runs with the settings that the file has now."""
+    if file and (folder := os.environ.get(FOLDER_VARIABLE)):
+        with suppress(OSError, CallerError):  # the only cost is a needless restart
+            Path(folder, _FILE).write_text(_stamp(os.getpid(), file))
+
+
+def is_current(file: Path, pid: int, folder: str) -> bool:
+    """Whether the process with this folder runs this installation, with the file as it is now."""
+    with suppress(OSError, CallerError):
+        return bool(folder) and Path(folder, _FILE).read_text() == _stamp(pid, file)
+    return False
+
+
+def forget(folder: Path) -> None:
+    """Let the process with this folder count as outdated."""
+    (folder / _FILE).unlink(missing_ok=True)
+
+
+def _stamp(pid: int, file: Path) -> str:
+    found, _ = parse_all(decode(file.read_bytes()), str(file))
+    settings = sorted({each.key: each.value for each in found}.items())
+    return f"{pid} {hashlib.sha256(ascii((_INSTALLATION, settings)).encode()).hexdigest()}\n"

@@ -1,0 +1,162 @@
+"""One `ledgermq apply` upgrades a cluster that the last release's `init` and `join` have made."""
+
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.drill.fast_try import ROOT
+from tests.drill.production.site import MACHINES, MARKS, OPERATOR, Site, build_wheel
+from tests.interop import jvm
+from tests.support import releases, wait_until
+from tests.unit.docs.blocks import console_block
+
+pytestmark = MARKS
+
+SECOND_GROUP = """
+cd /etc/ledgermq
+sed 's/RaftNode00/RaftNode01/; s/:20911/:20921/g; s/=5557/=5567/; s|mq/broker/|mq/second/|' \\
+    broker.conf >second.conf
+echo listenPort=10921 >>second.conf
+chown ledgermq: second.conf
+printf '# Ours\\r\\nfileReservedTime = 100\\r\\n' >>broker.conf
+echo rocketmq.config.namesrvAddr=127.0.0.1:9876 >dashboard.conf
+echo '# Ours' >>/etc/systemd/system/ledgermq-proxy.service
+systemctl daemon-reload
+systemctl enable --now ledgermq-broker@second
+"""
+# Both print each message that was acknowledged, until the file /srv/stop exists.
+JAVA = """
+import java.nio.file.*;
+import org.apache.rocketmq.acl.common.*;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.common.message.Message;
+
+public class Classic {
+    public static void main(String[] arguments) throws Exception {
+        var producer = new DefaultMQProducer("shop", SETTINGS);
+        producer.start();
+        for (int n = 0; !Files.exists(Path.of("/srv/stop")); n++) {
+            try {
+                producer.send(new Message("Orders", ("java-" + n).getBytes()));
+                System.out.println("java-" + n);
+            } catch (Exception e) {
+                System.out.println("failed");
+            }
+            Thread.sleep(100);
+        }
+        Runtime.getRuntime().halt(0);
+    }
+}
+"""
+GRPC = """
+import itertools, os, time
+from rocketmq import ClientConfiguration, Credentials, Message, Producer
+from rocketmq.v5.util.misc import Misc
+
+Misc.get_local_ip = staticmethod(lambda: "127.0.0.1")  # It would look up a public address.
+producer = Producer(SETTINGS, ["Orders"], OPTION)
+producer.startup()
+for n in itertools.count():
+    message = Message()
+    message.topic, message.body = "Orders", b"grpc-%d" % n
+    try:
+        producer.send(message)
+        print(f"grpc-{n}", flush=True)
+    except Exception:
+        print("failed", flush=True)
+    time.sleep(0.1)
+    if os.path.exists("/srv/stop"):
+        os._exit(0)
+"""
+READ = """
+from ledgermq import sync, testing
+
+testing.drain(sync.SimpleConsumer("stock", "Orders"), lambda message: print(message.body.decode()))
+"""
+
+
+@pytest.fixture(scope="module")
+def old_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    source, folder = (tmp_path_factory.mktemp(name) for name in ("source", "old"))
+    releases.extract(releases.RELEASES[-1], source)
+    build_wheel(source, folder, "--no-deps")
+    return folder
+
+
+def start_programs(site: Site, libraries: dict[str, str]) -> list[Path]:
+    printed = site.type("mqadmin createProfile -u shop -t Orders -g stock")
+    site.type("mqadmin updateTopic -c RaftCluster -t Orders")
+    sections = re.findall(r"(?m)^(\w.*):\n((?:  .*\n)+)", printed)
+    _, classic, _, _, grpc = ([x.strip() for x in lines.splitlines()] for _, lines in sections)
+    srv = site.operator.root / "srv"
+    (srv / "Classic.java").write_text(JAVA.replace("SETTINGS", classic[0]))
+    (srv / "sender.py").write_text(GRPC.replace("SETTINGS", grpc[0]).replace("OPTION", grpc[1]))
+    flags = shlex.join([*jvm.QUICK_FLAGS, *jvm.isolation(Path("/srv"))])
+    site.type(f"""
+        {classic[1]} {flags} -cp '{libraries["classic"]}' /srv/Classic.java >/srv/java.log 2>&1 &
+        ({grpc[2]}; cd /; PYTHONPATH='{libraries["python"]}' exec {sys.executable} /srv/sender.py
+        ) >/srv/grpc.log 2>&1 &
+    """)
+    return [srv / "java.log", srv / "grpc.log"]
+
+
+def acknowledged(log: Path) -> list[str]:
+    return re.findall(r"(?m)^(?:java|grpc)-\d+$", log.read_text()) if log.exists() else []
+
+
+def await_sends(logs: list[Path]) -> None:
+    for log in logs:
+        count = len(acknowledged(log))
+        wait_until(lambda f=log, n=count: len(acknowledged(f)) > n + 3, 90, f"sends in {log}")
+
+
+def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, libraries, site):
+    for address in (OPERATOR, *MACHINES):
+        shutil.copytree(old_wheel, site.host(address).root / "old")
+        site.install(address, "/opt/ledgermq-1", "/old")
+    site.type(f"/opt/ledgermq-1/bin/ledgermq init prod {' '.join(MACHINES)}")
+    for number, address in enumerate(MACHINES):
+        bundle = f"n{number}.bundle"
+        site.type(f"scp prod/{bundle} {address}:")
+        site.at(address, f"/opt/ledgermq-1/bin/ledgermq join ~admin/{bundle}\n({SECOND_GROUP})")
+    site.at(
+        MACHINES[0], "systemctl enable --now ledgermq-dashboard; python3 -m venv /opt/ledgermq-0"
+    )
+    site.type('export LEDGERMQ_PROFILE="$PWD/prod/operator.profile"')
+    status = "mqadmin groupStatus || true"
+    wait_until(lambda: site.type(status).count("FOLLOWER") == 4, 90, "both groups")
+    logs = start_programs(site, libraries)
+    await_sends(logs)
+    files = site.at(MACHINES[1], "cat /etc/ledgermq/*.conf")
+
+    said = site.apply()
+    assert re.search(r"(?s)Upgrade from .*way back.*doctor:.*release: 0\.9\.0 ->", said)
+    assert "ledgermq-proxy.service on 192.168.0.11 was edited" in said
+    order = re.findall(r"(?m)^Restarting ledgermq-(\S+)", said)
+    kinds = ["namesrv", "broker@broker", "broker@second", "proxy"]
+    assert order == [kind for kind in kinds for _ in MACHINES] + ["dashboard"]
+    assert re.search(r"(?s)RaftNode00\n.*lost +0\n.*RaftNode01\n.*lost +0\n.*: passed\n$", said)
+    assert not re.search(r"k[0-9a-f]{48}", said), "a password"
+    assert site.at(MACHINES[1], "cat /etc/ledgermq/*.conf") == files
+    assert "Removed /opt/ledgermq-0 " in said
+    assert "ledgermq-1/" not in site.at(MACHINES[0], "ls /opt/ledgermq-1 && ps -eo args")
+    site.at(MACHINES[2], "/opt/ledgermq/bin/python -c 'import aiohttp'")
+    await_sends(logs)
+    site.type("touch /srv/stop; wait")
+    stored = set(site.type(f"python - <<'END'{READ}END").split())
+    assert {body for log in logs for body in acknowledged(log)} <= stored
+
+    site.type("ledgermq init prod --close-metrics")
+    said = site.apply()
+    assert "second.conf: metricsToken: (no line) -> ***" in said
+    site.type("mqadmin doctor")
+
+    site.at(MACHINES[2], console_block(ROOT / "docs/upgrade.md", "ln -sfT"))
+    assert site.at(MACHINES[2], "readlink /opt/ledgermq") == "/opt/ledgermq-1\n"
+    info = "/opt/ledgermq/lib/python*/site-packages/ledgermq"
+    site.at(MACHINES[2], f"cd {info}/..; mv ledgermq-*.dist-info ledgermq-99.0.dist-info")
+    assert "this is the older" in site.apply(fails=True)

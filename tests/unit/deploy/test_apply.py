@@ -1,0 +1,252 @@
+"""What `ledgermq apply` decides without a machine; tests/drill/production has the machines."""
+
+import io
+import re
+import tarfile
+from importlib.metadata import distribution
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from ledgermq.deploy.apply import package, patience, review
+from ledgermq.deploy.apply.differences import Differences
+from ledgermq.deploy.apply.edits import edits_of
+from ledgermq.deploy.apply.facts import Facts, Progress, Server
+from ledgermq.deploy.apply.installer import build_of, extras_in
+from ledgermq.deploy.apply.members import steps_of
+from ledgermq.deploy.apply.wish import read_wish
+from ledgermq.deploy.bundle import CONFS, values_in
+from ledgermq.deploy.folder import write_change
+from ledgermq.deploy.record import Applied, Change, Record
+from ledgermq.tooling.errors import CommandError
+from tests.unit.deploy.test_setup import HOSTS, run
+
+__all__ = ["run"]
+
+PROD = Path("prod")
+PEERS = [f"n{n}-{host}:20911" for n, host in enumerate(HOSTS)]
+
+
+@pytest.fixture
+def fleet(run) -> dict:
+    """Three machines as `join` leaves them."""
+    run("init", "prod", *HOSTS)
+    wish = read_wish(PROD)
+    servers = dict.fromkeys(CONFS, Server(1, is_current=True))
+    return {
+        each: Facts(servers, wish.bundles[each.host], has_release=True)
+        for each in wish.plan.machines
+    }
+
+
+def keys(text: str, name: str = "broker.conf") -> None:
+    (PROD / "settings" / name).write_text(text)
+
+
+def differences(fleet: dict, number: int = 0, members=PEERS) -> Differences:
+    wish = read_wish(PROD)
+    machine = wish.plan.machines[number]
+    facts = {each: fleet.get(each, Facts()) for each in wish.plan.machines}
+    return Differences(machine, facts[machine], "", edits_of(wish, machine, facts, members), {})
+
+
+def with_file(fleet: dict, more: str, applied: Applied | None = None, name="broker.conf") -> dict:
+    def changed(facts: Facts) -> Facts:
+        return replace(
+            facts,
+            servers=facts.servers | {name: Server(1, is_current=True)},
+            files=facts.files | {name: facts.files["broker.conf"] + more.encode()},
+            record=Record(files={name: applied or Applied()}),
+        )
+
+    return {machine: changed(facts) for machine, facts in fleet.items()}
+
+
+@pytest.mark.parametrize(
+    ("line", "told"),
+    [
+        ("fileReservedTme=1", "unknown key fileReservedTme. Did you mean fileReservedTime"),
+        ("dLegerSelfId=n1", "identity"),
+        ("brokerName=a", "identity"),
+        ("listenPort=1", "is a port"),
+        ("storePathRootDir=/data", "is a path"),
+        ("peerSecretFile=/a", "is a path"),
+        ("mappedFileSizeCommitLog=1048576", "size of a store's files"),
+        ("objectStoreSecretKey=hidden", "is a secret"),
+        ("initAuthenticationUser=hidden", "is set by `init`"),
+        ("groupAddress=lb:1", "is set by `init`"),
+    ],
+)
+def test_the_folder_refuses_a_key(run, line, told):
+    run("init", "prod", *HOSTS)
+    keys(f"# Ours\n{line}\n")
+    said = run("apply", "prod", code=2)
+    assert re.search(rf"settings/broker\.conf:2: .*{told}", said)
+    assert "hidden" not in said
+
+
+def test_keys_that_only_resemble_refused_ones_are_set(fleet):
+    names = "fileReservedTime", "deleteFileBatchMax", "maxMessageSize", "preferredLeaderId"
+    text = "".join(f"{key} = 5\r\n" for key in names)
+    (PROD / "settings/broker.conf").write_text(text, encoding="utf-8-sig")
+    assert len(differences(fleet).edits[1].changes) == 4
+
+
+def test_only_named_keys_change_and_only_their_servers_restart(fleet):
+    fleet = with_file(fleet, "# Mine\r\ndeleteWhen=05\nfileReservedTime=1\n")
+    assert differences(fleet).lines() == []
+    keys("fileReservedTime=168\n")
+    assert differences(fleet).lines() == [
+        "broker.conf: fileReservedTime: 1 -> 168",
+        "restart: ledgermq-broker@broker",
+    ]
+    assert b"# Mine\r\ndeleteWhen=05" in differences(fleet).edits[1].after
+
+
+@pytest.mark.parametrize(
+    ("machine", "folder", "undo", "outcome"),
+    [
+        ("168", "", {}, ("168", None)),
+        ("720", "", {}, "refused"),
+        ("720", "168", {}, "refused"),
+        ("720", "720", {}, None),
+        ("", "168", {}, "refused"),
+        ("", "", {}, None),
+        # The record was written, and the file was not.
+        ("72", "168", {"fileReservedTime": "72"}, ("72", "168")),
+    ],
+)
+def test_a_key_that_apply_has_set(fleet, machine, folder, undo, outcome):
+    applied = Applied({"fileReservedTime": "168"}, undo)
+    fleet = with_file(fleet, machine and f"fileReservedTime={machine}\n", applied)
+    keys(folder and f"fileReservedTime={folder}\n")
+    if outcome == "refused":
+        with pytest.raises(CommandError, match="but `apply` has set 168"):
+            differences(fleet)
+    else:
+        assert differences(fleet).edits[1].changes.get("fileReservedTime") == outcome
+
+
+def test_a_second_wrong_value_keeps_the_way_back_to_the_proven_one(fleet):
+    first = Applied({"fileReservedTime": "9"}, {"fileReservedTime": "72"}, {"deleteWhen": "05"})
+    keys("fileReservedTime=8\n")
+    edit = differences(with_file(fleet, "fileReservedTime=9\n", first)).edits[1]
+    assert edit.applied_after(first) == replace(first, values={"fileReservedTime": "8"})
+
+
+def test_an_option_changes_only_when_it_is_given(run, fleet):
+    fleet = with_file(fleet, "tls.server.mode=permissive\n")
+    fleet = with_file(fleet, "brokerName=B\n", name="second.conf")
+    run("init", "prod")
+    assert differences(fleet).lines() == []
+    run("init", "prod", "--tls-only", "--floating-ip", "10.0.0.9")
+    found = differences(fleet)
+    changed = {edit.name: list(edit.changes) for edit in found.edits if edit.changes}
+    assert changed == {
+        "broker.conf": ["groupAddress", "groupAddressCommand", "tls.server.mode"],
+        "second.conf": ["tls.server.mode"],
+    }
+    assert "Clients without TLS will be cut off." in found.warnings()
+
+
+def test_a_new_machine_gets_the_files_of_a_running_one(run, fleet):
+    more = f"deleteWhen=05\nmetricsPromExporterHost={HOSTS[0]}\nmetricsToken=real\n"
+    fleet = with_file(fleet, more)
+    run("init", "prod", *HOSTS[:2], "192.168.0.110")
+    new = values_in(differences(fleet, 2).edits[1].after)
+    assert (new["dLegerSelfId"], new["deleteWhen"], new["metricsToken"]) == ("n3", "05", "real")
+    assert new["brokerIP1"] == new["metricsPromExporterHost"] == "192.168.0.110"
+    assert new["dLegerPeers"] == ";".join([*PEERS, "n3-192.168.0.110:20911"])
+    assert new["namesrvAddr"] == f"{HOSTS[0]}:9876;{HOSTS[1]}:9876;192.168.0.110:9876"
+    # The others get the new list of members only when the log has it.
+    assert list(differences(fleet).edits[1].changes) == ["namesrvAddr"]
+    members = [*PEERS[:2], "n3-192.168.0.110:20911"]
+    assert "dLegerPeers" in differences(fleet, members=members).edits[1].changes
+
+
+def test_a_disabled_server_stays_off(fleet):
+    keys("maxClients=5\n", "proxy.conf")
+    on = {name: Server(1, is_current=True) for name in CONFS[:2]}
+    assert differences({m: replace(f, servers=on) for m, f in fleet.items()}).lines() == []
+
+
+def steps(members: list[str], learners: str = "") -> list[str]:
+    voters = {peer[:2] for peer in members} - {learners}
+    return [str(step) for step in steps_of(read_wish(PROD).plan, members, voters)]
+
+
+def test_the_steps_begin_at_the_clusters_members(run, fleet):
+    run("init", "prod", *HOSTS[:2], "typo")
+    run("init", "prod", *HOSTS[:2], "new")
+    replacement, typo, new = f"n4 at new replaces n2 at {HOSTS[2]}", "n3-typo:20911", "n4-new:20911"
+    assert steps(PEERS) == steps([*PEERS, new], "n4") == [replacement]
+    assert steps([*PEERS, typo], "n3") == ["remove n3 at typo", replacement]
+    assert steps([*PEERS, new]) == [f"remove n2 at {HOSTS[2]}"]
+    assert steps([*PEERS[:2], new], "n4") == ["add n4 at new"]
+    assert steps([*PEERS[:2], new]) == []
+    for members in [*PEERS[:2], "n4-other:20911"], [*PEERS, "x-y:1"], [PEERS[0], new]:
+        with pytest.raises(CommandError, match="does not explain"):
+            steps(members)
+
+
+def test_growth_adds_one_member_at_a_time(run, fleet):
+    run("init", "prod", *HOSTS, "d", "e")
+    assert steps(PEERS) == ["add n3 at d", "add n4 at e"]
+
+
+@pytest.mark.parametrize(
+    ("folder", "machine", "is_older"),
+    [
+        (Change(5, "a"), Change(5, "a"), False),
+        (Change(6, "b"), Change(5, "a"), False),
+        (Change(5, "a"), Change(), False),
+        (Change(5, "a"), Change(7, "a"), False),
+        (Change(5, "a"), Change(6, "b"), True),
+        (Change(6, "c"), Change(6, "b"), True),
+    ],
+)
+def test_a_folder_that_lacks_the_last_change_is_refused(fleet, folder, machine, is_older):
+    write_change(PROD, folder)
+    wish = read_wish(PROD)
+    review.refuse_older(PROD, wish, {"host": Change(9, wish.digest)})
+    if is_older:
+        with pytest.raises(CommandError, match="echo 6 b >prod/last-change"):
+            review.refuse_older(PROD, wish, {"host": machine})
+    else:
+        review.refuse_older(PROD, wish, {"host": machine})
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "disk_bytes", "gain", "waited_s"),
+    [(0.01, 9000, 0, 60), (0.01, 9000, -5, 60), (0.9, 0, 0, 3600), (0, 10**6, 0, 3600), (0, 0, 1, 3600)],
+)  # fmt: skip
+def test_a_server_that_works_gets_more_time(monkeypatch, cpu_s, disk_bytes, gain, waited_s):
+    now = 0
+    monkeypatch.setattr(patience, "time", SimpleNamespace(monotonic=lambda: now, sleep=bool))
+    wait = patience.Patience(60)
+    while wait.lasts(Progress("", False, now * cpu_s, now * disk_bytes), 10**6 - now * gain):
+        now += 1
+    assert now == waited_s
+
+
+def test_the_source_that_is_sent_has_this_code(tmp_path):
+    sent = package.Package(None)
+    with tarfile.open(fileobj=io.BytesIO(sent.archive)) as archive:
+        names = archive.getnames()
+        for member in archive:
+            inside = member.name.removeprefix("files/").removeprefix("ledgermq/")
+            if inside != "hatch_build.py":
+                (tmp_path / inside).parent.mkdir(parents=True, exist_ok=True)
+                (tmp_path / inside).write_bytes(archive.extractfile(member).read())
+    assert build_of(tmp_path) == sent.build
+    assert {"files/pyproject.toml", "files/deploy/ledgermq-proxy.service"} <= set(names)
+    assert not any(name.endswith((".so", ".pyc")) for name in names)
+
+
+def test_extras_and_upgrade_steps():
+    metadata = distribution("ledgermq").read_text("METADATA")
+    assert extras_in(metadata, {"aiohttp", "jinja2", "obstore"}) == ["s3"]
+    assert package.upgrade_steps("0.9.0").startswith("### Upgrade from 0.9.0")
+    assert "Stores of earlier releases" not in package.upgrade_steps("0.9.0")
