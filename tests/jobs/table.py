@@ -53,12 +53,8 @@ _ALONE = {
     "tests/interop/relay/test_drill.py",
     "tests/interop/test_java_failover.py",
     "tests/chaos/test_silent_hosts.py",
-<<<<<<< HEAD
-    "tests/drill/test_production.py",
     "tests/drill/test_raft_outages.py",
-=======
     "tests/drill/production/test_first_steps.py",
->>>>>>> 1a71ffdd (Add ledgermq apply, which makes the machines match the folder of init)
     "tests/drill/test_raft_page.py",
 }
 # Files that would take over ten minutes -> the number of jobs that share the other tests.
