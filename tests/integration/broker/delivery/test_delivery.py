@@ -170,7 +170,7 @@ async def test_recall_outlives_its_message(tmp_path: Path, is_step: bool) -> Non
         steady_ms = steps._steady_ms()
         steps._wall_ms, steps._steady_ms = lambda: wall_ms, lambda: steady_ms
         for n in range(300):
-            timer = delays(TIMER_DELAY_SEC=5, UNIQ_KEY=f"id{n}")
+            timer = delays(TIMER_DELAY_SEC=120, UNIQ_KEY=f"id{n}")
             sent = await broker.ask(send_request("T", properties=timer))
         assert (await recall(broker, sent.ext["recallHandle"])).code == 0
         if is_step:

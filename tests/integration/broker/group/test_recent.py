@@ -15,6 +15,7 @@ async def test_status_has_peers_terms_and_leaders(tmp_path: Path) -> None:
         await group.create_topic("T")
         first = await group.leader()
         await until(lambda: len(first.log.heard_ms) == 2, what="both followers")
+        begin_ms = mono_ms()  # the outage begins with the last commit
         await group.send("T")
         status = BrokerStatus(recent_state(first.log))
         peers = {i: f"{m.host}:{m[1]}" for i, m in first.log.members.now.items()}
@@ -24,7 +25,7 @@ async def test_status_has_peers_terms_and_leaders(tmp_path: Path) -> None:
         assert status.heard_ms.keys() == peers.keys()
         assert (status.dropped_entries, status.drops) == (0, [])
 
-        old_term, begin_ms = first.log.core.term, mono_ms()
+        old_term = first.log.core.term
         await group.crash(first.config.dleger_self_id)
         second = await group.leader()
         await until(lambda: second.node.ready, what="a ready leader")

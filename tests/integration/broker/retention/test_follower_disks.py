@@ -16,8 +16,11 @@ async def test_a_new_leader_knows_the_disk_of_a_dead_node_until_it_is_enlarged(t
         limit_disk(first, 8)
         await until(lambda: all(a.node.query_offset(*SMALLEST_DISK) for a in brokers.apps.values()))
         await brokers.crash(name)
-        gauge = (await brokers.leader()).engine.gauge
-        await until(lambda: gauge.action.room < SMALL)
+
+        async def is_small(expected: bool) -> bool:
+            return ((await brokers.leader()).engine.gauge.action.room < SMALL) == expected
+
+        await until(lambda: is_small(True))
         await brokers.start(name)
-        await until(lambda: gauge.action.room > SMALL)
+        await until(lambda: is_small(False))
         await until(lambda: not brokers.apps[name].node.query_offset(*SMALLEST_DISK))

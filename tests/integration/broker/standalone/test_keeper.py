@@ -97,7 +97,8 @@ async def test_there_is_no_mark_while_a_part_is_not_on_disk(tmp_path: Path, part
         await saved(broker)
 
 
-async def test_many_dirty_pages_are_synced_earlier(tmp_path: Path) -> None:
+async def test_many_dirty_pages_are_synced_earlier(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("ledgermq.broker.standalone.keeper._FIRST_SAVE_S", NEVER_MS)
     config: dict[str, Any] = {
         **IDLE,
         "flush_interval_consume_queue_ms": 10,
