@@ -220,8 +220,14 @@ def test_a_folder_that_lacks_the_last_change_is_refused(fleet, folder, machine, 
 
 @pytest.mark.parametrize(
     ("cpu_s", "disk_bytes", "gain", "waited_s"),
-    [(0.01, 9000, 0, 60), (0.01, 9000, -5, 60), (0.9, 0, 0, 3600), (0, 10**6, 0, 3600), (0, 0, 1, 3600)],
-)  # fmt: skip
+    [
+        (0.01, 9000, 0, 60),
+        (0.01, 9000, -5, 60),
+        (0.9, 0, 0, 3600),
+        (0, 10**6, 0, 3600),
+        (0, 0, 1, 3600),
+    ],
+)
 def test_a_server_that_works_gets_more_time(monkeypatch, cpu_s, disk_bytes, gain, waited_s):
     now = 0
     monkeypatch.setattr(patience, "time", SimpleNamespace(monotonic=lambda: now, sleep=bool))
