@@ -17,12 +17,12 @@ import click
 from tests.support.releases import RELEASES
 
 from . import results, rotation, runner
-from .job import Job, Load, estimate_s
+from .job import UNKNOWN_S, Job, Load, estimate_s
 from .results import Outcome, Result
 from .table import LOGS, table
 
 RESULTS = Path("build/history.tsv")
-# The committed results, from which a fresh clone knows the durations.
+# The committed results, which every run updates, and from which a fresh clone knows the durations.
 RELEASED = Path("tests/jobs/results.tsv")
 
 _words = click.argument("words", metavar="[JOB]...", nargs=-1)
@@ -35,8 +35,10 @@ def _git(*arguments: str) -> str:
 
 
 def _commit() -> str:
-    """Return the checkout's commit, with "+" if it has changes."""
-    return _git("rev-parse", "--short=8", "HEAD") + ("+" if _git("status", "--porcelain") else "")
+    """Return the last commit, with "+" if the checkout has changes; results count as neither."""
+    others = "--", ".", f":!{RELEASED}"
+    commit = _git("log", "-1", "--full-history", "--format=%H", *others)[:8]
+    return commit + ("+" if _git("status", "--porcelain", *others) else "")
 
 
 def _changed_since(commit: str) -> list[str]:
@@ -68,24 +70,36 @@ class Suite:
         self.latest = {result.job: result for result in history}
         self.commit = _commit()
         self._expected_s = {r.job: r.seconds for r in history if r.outcome is not Outcome.FAILED}
+        self._changed = cache(_changed_since)
         self._cores = os.cpu_count() or 1
 
     def select(self, words: tuple[str, ...]) -> list[Job]:
-        """Return the jobs that a word matches, or all; the most urgent first."""
+        """Return the jobs that a word matches, or all that are due; the most urgent first."""
         for word in words:
             if not any(job.matches(word) for job in self.jobs):
                 raise click.UsageError(f"No job matches {word!r}. ./test.sh all --list shows them.")
-        chosen = (job for job in self.jobs if not words or any(map(job.matches, words)))
-        return results.by_urgency(chosen, self.latest)
+        named = [job for job in self.jobs if any(map(job.matches, words))]
+        return results.by_urgency(named or self._due(), self.latest)
+
+    def _due(self) -> list[Job]:
+        """Return the regular jobs, and those that have not passed with their present inputs."""
+
+        def is_due(job: Job) -> bool:
+            result = self.latest.get(job.name)
+            if not (job.inputs and result and result.outcome is Outcome.PASSED):
+                return True
+            return any(path.startswith(job.inputs) for path in self._changed(result.commit))
+
+        return list(filter(is_due, self.jobs))
 
     def of_release(self, cores: int | None = None) -> list[Job]:
         """Return the jobs of the release check: the core, and the most urgent others that fit."""
-        others, changed = [job for job in self.jobs if not job.is_core], cache(_changed_since)
+        others = [job for job in self._due() if not job.is_core]
         passed_on = {n: r.commit for n, r in self.latest.items() if r.outcome is Outcome.PASSED}
         affected = {
             job.name
             for job in others
-            if rotation.is_affected(job, changed(passed_on.get(job.name, RELEASES[-1])))
+            if rotation.is_affected(job, self._changed(passed_on.get(job.name, RELEASES[-1])))
         }
         chosen = rotation.choose(
             [job for job in self.jobs if job.is_core],
@@ -109,7 +123,7 @@ class Suite:
 
     def show_overdue(self, chosen: list[Job]) -> None:
         """Print the jobs that have waited too long, unless they are chosen."""
-        left_out = (job for job in self.jobs if job not in chosen)
+        left_out = (job for job in self._due() if job not in chosen)
         names = rotation.overdue(left_out, self.latest, _overdue_since())
         for name in names:
             click.echo(f"overdue  {name}")
@@ -131,6 +145,9 @@ class Suite:
             click.echo(f"{job.name:56} {'core' if job.is_core else '':4}  {latest}")
         minutes = math.ceil(self.estimate_s(jobs, self._cores) / 60)
         click.echo(f"{len(jobs)} jobs, about {minutes} minutes; logs are in {LOGS}")
+        if len(regular := [job for job in jobs if not job.inputs]) < len(jobs):
+            minutes = math.ceil(self.estimate_s(regular, self._cores) / 60)
+            click.echo(f"{len(regular)} of them are regular jobs, about {minutes} minutes")
         if lists:
             sys.exit()
 
@@ -163,10 +180,25 @@ class Suite:
                 names[outcome].add(job.name)
                 if _commit() != self.commit:
                     self.commit = f"{self.commit.rstrip('+')}+"
-                if outcome is not Outcome.NOT_RUN:
-                    started = f"{datetime.now(UTC) - timedelta(seconds=seconds):%Y-%m-%dT%H:%M}"
-                    times = started, round(seconds), round(cpu_s)
-                    results.append(RESULTS, [Result(job.name, outcome, self.commit, *times)])
+                started = f"{datetime.now(UTC) - timedelta(seconds=seconds):%Y-%m-%dT%H:%M}"
+                result = Result(
+                    job.name, outcome, self.commit, started, *map(round, (seconds, cpu_s))
+                )
+                if outcome is Outcome.NOT_RUN:
+                    expected_s, lacks = (
+                        self._expected_s.get(job.name, UNKNOWN_S),
+                        " ".join(detail.split()),
+                    )
+                    result = result._replace(seconds=expected_s, cpu_seconds=0, lacks=lacks)
+                self._record(result)
+
+    def _record(self, result: Result) -> None:
+        """The committed file keeps the results of this commit, and else each job's latest one."""
+        results.append(RESULTS, [result])
+        self.latest[result.job] = result
+        own = [each for each in results.read(RESULTS) if each.commit == self.commit]
+        others = ({job.name for job in self.jobs} - {r.job for r in own}) & self.latest.keys()
+        results.write(RELEASED, [*own, *(self.latest[name] for name in others)])
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
@@ -207,10 +239,7 @@ def soak(words: tuple[str, ...], lists: bool, minutes: float) -> None:
 @main.command()
 @_lists
 def release(lists: bool) -> None:
-    """Check one commit with the core and the most urgent other jobs.
-
-    If they pass, it writes tests/jobs/results.tsv.
-    """
+    """Check one commit with the core and the most urgent other jobs."""
     suite = Suite()
     jobs = suite.of_release()
     suite.show_overdue(jobs)
@@ -221,12 +250,6 @@ def release(lists: bool) -> None:
             "A release needs all these jobs. Install what they lack, see above."
         )
     _check_commit(suite.commit)
-    own = [result for result in results.read(RESULTS) if result.commit == suite.commit]
-    others = ({job.name for job in suite.jobs} - {r.job for r in own}) & suite.latest.keys()
-    RELEASED.unlink(missing_ok=True)
-    results.append(
-        RELEASED, sorted([*own, *(suite.latest[n] for n in others)], key=lambda r: r.job)
-    )
     click.echo(f"{suite.commit} has passed the release check. Commit {RELEASED}.")
 
 

@@ -9,7 +9,7 @@ EXIT_NOT_RUN = 77
 # The cores that a job with processes uses on average, and the share of a core that jobs get.
 _WAITING_CORES, _USABLE = 0.65, 0.85
 # The time that is assumed for a job without a result.
-_UNKNOWN_S = 120
+UNKNOWN_S = 120
 
 
 class Load(Enum):
@@ -32,6 +32,7 @@ class Job:
         needs: programs on the PATH.
         marks: further groups of the job: the pytest marks of its tests.
         is_core: every release check runs it. The other jobs take turns.
+        inputs: starts of paths. A job with any is not regular: it runs only after one changes.
     """
 
     name: str
@@ -41,6 +42,7 @@ class Job:
     marks: frozenset[str] = frozenset()
     env: Mapping[str, str] = field(default_factory=dict)
     is_core: bool = False
+    inputs: tuple[str, ...] = ()
 
     def matches(self, word: str) -> bool:
         """Whether a word of the command line selects this job."""
@@ -72,7 +74,7 @@ def estimate_s(
 
     def seconds(job: Job) -> int:
         computed_s = cpu_s.get(job.name) if job.load is Load.COMPUTES else None
-        return computed_s or expected_s.get(job.name, _UNKNOWN_S)
+        return computed_s or expected_s.get(job.name, UNKNOWN_S)
 
     waiting, now_s = list(jobs), 0
     ends: list[tuple[int, Job]] = []

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from .job import Job
 
-_HEAD = "# job, outcome, commit, start in UTC, seconds, seconds of CPU time\n"
+_HEAD = "# job, outcome, commit, start in UTC, seconds, seconds of CPU time, what it lacks\n"
 
 
 class Outcome(StrEnum):
@@ -28,6 +28,7 @@ class Result(NamedTuple):
     started: str
     seconds: int
     cpu_seconds: int
+    lacks: str = ""
 
 
 def read(*paths: Path) -> list[Result]:
@@ -40,8 +41,9 @@ def read(*paths: Path) -> list[Result]:
     for path in filter(Path.exists, paths):
         for number, line in enumerate(path.read_text("utf-8").splitlines()[1:], 2):
             try:
-                job, outcome, commit, started, seconds, cpu = line.split("\t")
-                results += [Result(job, Outcome(outcome), commit, started, int(seconds), int(cpu))]
+                job, outcome, commit, started, seconds, cpu, *lacks = line.split("\t", 6)
+                times = started, int(seconds), int(cpu)
+                results.append(Result(job, Outcome(outcome), commit, *times, *lacks))
             except ValueError:
                 raise ValueError(f"{path}:{number} is no result. Delete that line.") from None
     return sorted(dict.fromkeys(results), key=lambda result: result.started)
@@ -50,8 +52,14 @@ def read(*paths: Path) -> list[Result]:
 def append(path: Path, results: Iterable[Result]) -> None:
     """Add results to a file; none replaces an earlier one."""
     with path.open("a", encoding="utf-8") as file:
-        lines = ("\t".join(map(str, result)) + "\n" for result in results)
+        lines = ("\t".join(map(str, result)).rstrip() + "\n" for result in results)
         file.write(("" if file.tell() else _HEAD) + "".join(lines))
+
+
+def write(path: Path, results: Iterable[Result]) -> None:
+    """Replace a file's results."""
+    path.write_text("")
+    append(path, sorted(results, key=lambda result: (result.job, result.started)))
 
 
 def by_urgency(
@@ -62,6 +70,7 @@ def by_urgency(
     def urgency(job: Job) -> tuple[bool, bool, str]:
         result = latest.get(job.name)
         has_failed = result is not None and result.outcome in {Outcome.FAILED, Outcome.SLOW}
-        return not has_failed, job.name not in affected, result.started if result else ""
+        has_run = result is not None and result.outcome is not Outcome.NOT_RUN
+        return not has_failed, job.name not in affected, result.started if has_run else ""
 
     return sorted(jobs, key=urgency)

@@ -1,17 +1,19 @@
 """Every job of the suite. Paths are relative to the checkout."""
 
+import random
 import re
 import subprocess
 import sys
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from tests.chaos import long_run, suite
 from tests.model.__main__ import CONTROLS_NAME, SEARCHES
 from tests.mutants import catalogue
-from tests.sim.group.report import MARKED_SEEDS, SAMPLE_SEEDS
+from tests.sim.group.report import SAMPLE_SEEDS
 from tests.sim.small_scope.__main__ import scopes
 from tests.support.releases import RELEASES
 from tests.support.tracebacks import PROCESS_MARKS
@@ -21,10 +23,10 @@ from .runner import FOLDER, REPORT
 
 LOGS = Path("build/jobs")
 FRESH_CPU_MINUTES, PURE_SEEDS = 5, range(100, 230)
-COMBINED_SEEDS = range(4), range(4, 12), range(12, 20)
+COMBINED_SEEDS = 4
 SMALL_CASES_NODES = 4
 # Rounds begin for so long; the last ones and the repetitions take about eight minutes more.
-STORY_MINUTES, MORE_STORY_MINUTES = 3, 20
+STORY_MINUTES = 3
 
 # The files with processes whose sample is in the core of the release check.
 _CORE_FILES = {
@@ -72,8 +74,21 @@ _SPLIT = {
 }
 # Each test of the emulated machine is a job.
 _GUEST = "tests/drill/guest/"
-# Only the mutants need this file; the job sim/fixed has its seeds.
+# Only the mutants need this file; `./test.sh sim` has its seeds.
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
+
+# The long jobs that are not regular: the start of their names -> their inputs.
+_DEPLOYED = "deploy/container/", "deploy/helm/", "ledgermq/tooling/ready.py"
+_INPUTS = {
+    "model/": ("tests/model/",),
+    "small-cases/": (
+        *("dledger/raft/", "dledger/divergence.py", "dledger/member_", "tests/sim/small_scope/"),
+        *(f"tests/sim/{name}.py" for name in ("harness", "invariants", "node", "store")),
+    ),
+    f"{_GUEST}test_power": (_GUEST, "dledger/store/", "broker/standalone/", "ledgermq/base/flush"),
+    _GUEST: (_GUEST, *_DEPLOYED),
+    "tests/drill/kubernetes/": ("tests/drill/kubernetes/", *_DEPLOYED),
+}
 
 _GRPC_TOOLS = ["go", "javac", "mvn"]
 _FEW_EXAMPLES = "--hypothesis-profile=quick"
@@ -100,7 +115,12 @@ def table() -> list[Job]:
         *_mutants(),
         *_without_processes(tests),
     ]
-    return sorted(jobs, key=lambda job: job.load is Load.ALONE)
+    return sorted(map(_with_inputs, jobs), key=lambda job: job.load is Load.ALONE)
+
+
+def _with_inputs(job: Job) -> Job:
+    found = (inputs for start, inputs in _INPUTS.items() if job.name.startswith(start))
+    return replace(job, inputs=next(found, ()))
 
 
 def _python(module: str, *arguments: object) -> list[str]:
@@ -161,7 +181,6 @@ def _process_files(tests: Tests) -> Iterator[Job]:
 def _stories() -> Iterator[Job]:
     command = _python("tests.stories", "--minutes")
     yield Job("stories/fresh", [*command, str(STORY_MINUTES)], Load.ALONE, is_core=True)
-    yield Job("stories/more", [*command, str(MORE_STORY_MINUTES)], Load.ALONE)
     found = sorted(Path("tests/stories/found").glob("*.story"))
     yield Job(
         "stories/found", _python("tests.stories", "--jobs", 3, *found), Load.WAITS, is_core=True
@@ -173,7 +192,8 @@ def _faults() -> Iterator[Job]:
     command = _python("tests.chaos", "run")
     first = [*command, "--seed", str(suite.SEEDS[0]), "--out", "build/chaos/sample"]
     yield Job("faults/sample", first, Load.WAITS, ["go"], is_core=True)
-    yield Job(f"faults/{len(suite.SEEDS)}-runs", command, Load.WAITS, ["go"])
+    # An odd seed has a group of five. A failure's log names the seed.
+    yield Job("faults/fresh", [*command, "--seed", str(_fresh_seed() | 1)], Load.WAITS, ["go"])
     outages = _python("tests.chaos", "long", "--faults", 0, "--trials", long_run.LEAST_TRIALS)
     yield Job("faults/outages", outages, Load.ALONE, ["go"])
     for seed in suite.GRPC_SEEDS:
@@ -183,9 +203,12 @@ def _faults() -> Iterator[Job]:
     module = "tests.chaos.combined"
     command = _python(module, "--grpc", "--seeds", len(suite.GRPC_SEEDS), "--jobs", 3)
     yield Job("combined/grpc", command, Load.ALONE, _GRPC_TOOLS)
-    for seeds in COMBINED_SEEDS:
-        command = _python(module, "--first", seeds.start, "--seeds", len(seeds))
-        yield Job(f"combined/{seeds.start:02}", command, Load.ALONE)
+    command = _python(module, "--first", _fresh_seed(), "--seeds", COMBINED_SEEDS)
+    yield Job("combined/fresh", command, Load.ALONE)
+
+
+def _fresh_seed() -> int:
+    return random.SystemRandom().randrange(1 << 24)
 
 
 def _simulations() -> Iterator[Job]:
@@ -196,7 +219,6 @@ def _simulations() -> Iterator[Job]:
 
     yield job("sample", "--first", _FIRST_SAMPLE_SEED, "--seeds", SAMPLE_SEEDS, is_core=True)
     yield job("found", "--seeds", 0, "--found", is_core=True)
-    yield job("fixed", "--seeds", MARKED_SEEDS)
     yield job("fresh", "--seeds", 0, "--fresh-minutes", FRESH_CPU_MINUTES)
     yield job("pure", "--first", PURE_SEEDS.start, "--seeds", len(PURE_SEEDS))
 

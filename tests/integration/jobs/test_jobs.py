@@ -94,10 +94,10 @@ def passed(name, started, minutes, commit="old"):
     return Result(name, Outcome.PASSED, commit, started, 60 * minutes, 0)
 
 
-def test_soak_leaves_out_the_core_and_only_a_release_is_committed(suite):
+def test_soak_leaves_out_the_core_and_every_run_is_recorded_in_the_checkout(suite):
     suite.jobs = [job("a"), job("b", is_core=False)]
     assert [suite.run("soak")[2], suite.run("all", "--core")[2]] == [["b"], ["a"]]
-    assert suite.run("release", "--list")[2] == recorded(command.RELEASED) == []
+    assert recorded(command.RELEASED) == [("a", "passed", "c"), ("b", "passed", "c")]
     results.append(command.RESULTS, [passed("b", "9999", 11)])
     suite.commit = "next"
     assert suite.run("release")[::2] == (0, ["a"])
@@ -140,7 +140,25 @@ def test_the_core_runs_even_if_it_alone_takes_too_long(suite):
 def test_a_release_needs_every_job_and_one_commit(suite, script):
     suite.jobs = [job("a", script), job("b", "rm -f changed")]
     assert suite.run("release")[::2] == (1, ["a", "b"])
-    assert not command.RELEASED.exists()
+    assert ("a", "passed", "c") not in recorded(command.RELEASED)
+
+
+def test_a_job_that_cannot_run_is_marked_with_its_reason_and_keeps_its_duration(suite):
+    suite.jobs = [job("a", f"echo needs qemu; exit {EXIT_NOT_RUN}", is_core=False)]
+    results.append(command.RELEASED, [passed("a", "2026", 9)])
+    suite.run("soak")
+    [result] = results.read(command.RELEASED)
+    assert (result.outcome, result.seconds, result.lacks) == ("not run", 540, "needs qemu")
+
+
+def test_a_job_with_inputs_runs_only_after_they_change(suite):
+    suite.jobs = [job(name, is_core=False, inputs=("model/",)) for name in ("done", "never")]
+    results.append(command.RELEASED, [passed("done", "2026", 1)])
+    suite.changed = {"old": ["broker/a.py"]}
+    assert suite.run("soak")[2] == ["never"]
+    suite.changed = {"old": ["model/a.pml"]}
+    assert suite.run("soak")[2] == ["done"]
+    assert suite.run("all", "never")[2] == ["never"]
 
 
 def test_a_lost_message_blocks_its_commit_although_the_repetition_passes(suite):
