@@ -181,9 +181,8 @@ class Suite:
                 if _commit() != self.commit:
                     self.commit = f"{self.commit.rstrip('+')}+"
                 started = f"{datetime.now(UTC) - timedelta(seconds=seconds):%Y-%m-%dT%H:%M}"
-                result = Result(
-                    job.name, outcome, self.commit, started, *map(round, (seconds, cpu_s))
-                )
+                times = started, round(seconds), round(cpu_s)
+                result = Result(job.name, outcome, self.commit, *times)
                 if outcome is Outcome.NOT_RUN:
                     expected_s, lacks = (
                         self._expected_s.get(job.name, UNKNOWN_S),

@@ -70,7 +70,7 @@ def by_urgency(
     def urgency(job: Job) -> tuple[bool, bool, str]:
         result = latest.get(job.name)
         has_failed = result is not None and result.outcome in {Outcome.FAILED, Outcome.SLOW}
-        has_run = result is not None and result.outcome is not Outcome.NOT_RUN
-        return not has_failed, job.name not in affected, result.started if has_run else ""
+        started = result.started if result and result.outcome is not Outcome.NOT_RUN else ""
+        return not has_failed, job.name not in affected, started
 
     return sorted(jobs, key=urgency)

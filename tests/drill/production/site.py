@@ -48,8 +48,9 @@ ConnectionAttempts 10
 
 
 def step(word: str) -> str:
-    """The first block of docs/deploy.md, or else of docs/membership.md, that has this text."""
-    blocks = [*blocks_of(ROOT / "docs/deploy.md"), *blocks_of(ROOT / "docs/membership.md")]
+    """The first block of the pages about deployment that has this text."""
+    pages = "deploy", "membership", "upgrade", "reference/deployment"
+    blocks = [block for page in pages for block in blocks_of(ROOT / f"docs/{page}.md")]
     return next(block.text for block in blocks if word in block.text)
 
 

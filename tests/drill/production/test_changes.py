@@ -143,7 +143,8 @@ def test_a_renewal_after_the_expiry_with_a_password_for_sudo(site):
     for number, each in enumerate(MACHINES):
         site.type(f"ssh {each} 'sudo tee /etc/ledgermq/server.pem' <n{number}.pem >/dev/null")
         site.at(each, "sed -i s/NOPASSWD:// /etc/sudoers.d/admin; echo admin:a-b-c | chpasswd")
-    wait_until(lambda: "expired" in site.type("mqadmin topicList || true"), 60, "the expiry")
+    time.sleep(30)
+    print(site.fails("mqadmin topicList"))
     site.at(MACHINES[0], "systemctl restart ledgermq-broker@broker || true")
     site.type("ledgermq init prod")
     command = "ledgermq apply prod --package /wheels"

@@ -193,7 +193,7 @@ def check_lost_folder(site: Site, members: list[str]) -> None:
     """A client with the old CA works until the last step, and the messages stay."""
     old = served_certificates(site, members)
     site.type("mv prod lost")
-    site.type(console_block(ROOT / "docs/reference/deployment.md", "--recover"))
+    site.type(step("--recover"))
     with site.under_load():
         assert "restart" not in site.apply(), "the operator's own keys have returned"
         site.type("LEDGERMQ_PROFILE=lost/shop.profile mqadmin sendMessage -t Orders -p 1")
@@ -246,7 +246,7 @@ def test_join_with_ipv6_without_systemd_and_what_it_refuses(site):
     for old, new in zip((OPERATOR, *MACHINES), addresses, strict=True):
         site.host(old).type(f"ip address add {new}/64 dev eth0 nodad", "IPv6")
     site.type(f"ledgermq init prod {' '.join(addresses[1:])}")
-    by_hand = console_block(ROOT / "docs/reference/deployment.md", "ledgermq join")
+    by_hand = step("ledgermq join")
     by_hand = by_hand.replace("'.[dashboard]'", "/wheels/ledgermq-*.whl")
     for number, address in enumerate(MACHINES):
         site.type(f"scp prod/n{number}.bundle {address}:")

@@ -8,11 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.drill.fast_try import ROOT
-from tests.drill.production.site import MACHINES, MARKS, OPERATOR, Site, build_wheel
+from tests.drill.production.site import MACHINES, MARKS, OPERATOR, Site, build_wheel, step
 from tests.interop import jvm
 from tests.support import releases, wait_until
-from tests.unit.docs.blocks import console_block
 
 pytestmark = MARKS
 
@@ -155,7 +153,7 @@ def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, li
     assert "second.conf: metricsToken: (no line) -> ***" in said
     site.type("mqadmin doctor")
 
-    site.at(MACHINES[2], console_block(ROOT / "docs/upgrade.md", "ln -sfT"))
+    site.at(MACHINES[2], step("ln -sfT"))
     assert site.at(MACHINES[2], "readlink /opt/ledgermq") == "/opt/ledgermq-1\n"
     info = "/opt/ledgermq/lib/python*/site-packages/ledgermq"
     site.at(MACHINES[2], f"cd {info}/..; mv ledgermq-*.dist-info ledgermq-99.0.dist-info")
