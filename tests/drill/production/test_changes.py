@@ -4,7 +4,7 @@ import json
 import re
 import time
 
-from tests.drill.production.site import MACHINES, MARKS, Site
+from tests.drill.production.site import MACHINES, MARKS, Site, served_certificates
 from tests.support import wait_until
 
 pytestmark = MARKS
@@ -142,9 +142,11 @@ def test_a_renewal_after_the_expiry_with_a_password_for_sudo(site):
     site.type(f"python - <<'END'{EXPIRED}END")
     for number, each in enumerate(MACHINES):
         site.type(f"ssh {each} 'sudo tee /etc/ledgermq/server.pem' <n{number}.pem >/dev/null")
+    served_certificates(site, MACHINES)  # A server loads its file at the next connection.
+    for each in MACHINES:
         site.at(each, "sed -i s/NOPASSWD:// /etc/sudoers.d/admin; echo admin:a-b-c | chpasswd")
     time.sleep(30)
-    print(site.fails("mqadmin topicList"))
+    assert "expired" in site.fails("mqadmin topicList")
     site.at(MACHINES[0], "systemctl restart ledgermq-broker@broker || true")
     site.type("ledgermq init prod")
     command = "ledgermq apply prod --package /wheels"

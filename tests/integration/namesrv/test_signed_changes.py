@@ -83,6 +83,7 @@ async def test_the_brokers_check_the_keys_of_operators(tmp_path):
             (Credentials("servers", "guessed"), wipe, "check signature failed"),
             (APP, wipe, "it needs a Super user"),
             (APP, (delete, {"topic": "Other"}), "It needs Delete on Topic:Other"),
+            (APP, (delete, {"topic": "Own", "clusterName": "Another"}), "has confirmed your keys"),
             (OPERATOR, (RequestCode.UNREGISTER_BROKER, {}), "serves only brokers that have"),
         ):
             reply = await ask(keys, *change)

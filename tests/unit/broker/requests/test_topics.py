@@ -35,7 +35,8 @@ CREATE = {
 def bench() -> Bench:
     bench = Bench()
     stats, engine = BrokerStats(lambda: 0, 0), SimpleNamespace(deleted_topics=dict)
-    bench.serve(topics, stats=stats, engine=engine)
+    delivery = SimpleNamespace(delayed=SimpleNamespace(waiting_queues=list))
+    bench.serve(topics, stats=stats, engine=engine, delivery=delivery)
     return bench
 
 
