@@ -73,7 +73,9 @@ for n in itertools.count():
 READ = """
 from ledgermq import sync, testing
 
-testing.drain(sync.SimpleConsumer("stock", "Orders"), lambda message: print(message.body.decode()))
+messages = []
+testing.drain(sync.SimpleConsumer("stock", "Orders"), messages.append)
+print(*(message.body.decode() for message in messages))
 """
 
 
