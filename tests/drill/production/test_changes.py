@@ -4,7 +4,7 @@ import json
 import re
 import time
 
-from tests.drill.production.site import MACHINES, MARKS, Site, served_certificates
+from tests.drill.production.site import MACHINES, MARKS, NEW, Site, served_certificates
 from tests.support import wait_until
 
 pytestmark = MARKS
@@ -156,3 +156,43 @@ def test_a_renewal_after_the_expiry_with_a_password_for_sudo(site):
     assert "a-b-c" not in said
     assert re.search(r"(?s)Go on without the load.*lost +0\n.*Verdict: passed", said), said
     assert "before" in site.type("mqadmin consumeMessage -t T")
+
+
+def test_faults_during_a_change_behind_a_bastion(site):
+    site.host(NEW)
+    config = site.operator.root / "etc/ssh/ssh_config"
+    config.write_text(f"Host {' '.join(MACHINES)}\nProxyJump {NEW}\n{config.read_text()}")
+    site.at(MACHINES[0], "sed -i '1i printf Welcome' ~admin/.bashrc; chsh -s /bin/bash admin")
+
+    site.at(MACHINES[1], "mount -t tmpfs -o size=30m none /opt")
+    site.type(f"ledgermq init prod {' '.join(MACHINES)}")
+    assert re.search(rf"(?s){MACHINES[1]}: .*No space left", site.apply(fails=True))
+    assert not any("ledgermq-" in site.at(each, "ls /opt") for each in MACHINES)
+    site.at(MACHINES[1], "umount /opt; mkdir /etc/ledgermq")
+    site.at(MACHINES[1], "mount -t tmpfs -o size=1m none /etc/ledgermq")
+    site.start()
+
+    set_keys(site, "fileReservedTime=168")
+    pids = site.pids()
+    site.at(MACHINES[1], "! cat /dev/zero >/etc/ledgermq/filler 2>/dev/null")
+    assert "No space left" in site.apply(fails=True)
+    assert site.pids() == pids
+    site.at(MACHINES[1], "rm /etc/ledgermq/filler")
+
+    site.type("mqadmin transferLeader -b RaftNode00 -i n2")
+    with site.under_load():
+        start_in_background(site, "Restarting")
+        site.type("kill -TERM $run; wait $run || test $? = 130")
+        assert "Run the same command again" in site.type("cat /srv/apply.log")
+        start_in_background(site, "Restarting")
+        leader = re.search(r"(192\S+):10911.* LEADER", site.type("mqadmin groupStatus || true"))[1]
+        site.at(leader, "systemctl kill -s KILL ledgermq-broker@broker || true")
+        said = site.type("wait $run || true; cat /srv/apply.log")
+        print(said)
+        assert re.search(r"lost +0\n", said)
+        site.apply()
+    assert values(site, "fileReservedTime") == ["168"] * 3
+    assert "ledgermq-" not in site.type("mqadmin topicList")
+
+    site.type(f"ledgermq init other {' '.join(MACHINES)}; cp prod/last-change other")
+    assert "another CA" in site.fails("ledgermq apply other --yes --package /wheels")
