@@ -1,4 +1,7 @@
-"""A file in a service's folder that tells `ledgermq apply` what its server has loaded."""
+"""A mark in a service's folder that tells `ledgermq apply` what its server has loaded.
+
+It is a short symbolic link, which needs no room on a full disk.
+"""
 
 import hashlib
 import os
@@ -20,14 +23,15 @@ FOLDER_VARIABLE: Final = "STATE_DIRECTORY"
 def save(file: Path | None) -> None:
     """Record that this process runs with the settings that the file has now."""
     if file and (folder := os.environ.get(FOLDER_VARIABLE)):
-        with suppress(OSError, CallerError):  # the only cost is a needless restart
-            Path(folder, _FILE).write_text(_stamp(os.getpid(), file))
+        with suppress(OSError, CallerError):  # `apply` reports a missing mark
+            forget(Path(folder))
+            Path(folder, _FILE).symlink_to(_stamp(os.getpid(), file))
 
 
 def is_current(file: Path, pid: int, folder: str) -> bool:
     """Whether the process with this folder runs this installation, with the file as it is now."""
     with suppress(OSError, CallerError):
-        return bool(folder) and Path(folder, _FILE).read_text() == _stamp(pid, file)
+        return bool(folder) and str(Path(folder, _FILE).readlink()) == _stamp(pid, file)
     return False
 
 
@@ -39,4 +43,4 @@ def forget(folder: Path) -> None:
 def _stamp(pid: int, file: Path) -> str:
     found, _ = parse_all(decode(file.read_bytes()), str(file))
     settings = sorted({each.key: each.value for each in found}.items())
-    return f"{pid} {hashlib.sha256(ascii((_INSTALLATION, settings)).encode()).hexdigest()}\n"
+    return f"{pid}-{hashlib.sha256(ascii((_INSTALLATION, settings)).encode()).hexdigest()[:32]}"

@@ -248,8 +248,11 @@ def _serve(requests: "queue.SimpleQueue[str]") -> None:
                 agent.flush()
                 continue
             reply = ["", globals()[name](*arguments)]
-        except (RefusalError, OSError) as e:
+        except RefusalError as e:
             reply = [str(e), None]
+        except OSError as e:
+            place = e.filename or LINK.parent
+            reply = [f"Cannot use {place}: {e.strerror}. Correct that, and repeat this.", None]
         sys.stdout.write(f"\n{REPLY}{json.dumps(reply)}\n")
         sys.stdout.flush()
 

@@ -179,6 +179,10 @@ def test_faults_during_a_change_behind_a_bastion(site):
     assert site.pids() == pids
     site.at(MACHINES[1], "rm /etc/ledgermq/filler")
 
+    # A full disk must not keep a server's new settings from it.
+    home = "/var/lib/ledgermq/proxy"
+    site.at(MACHINES[0], f"mount -t tmpfs -o size=4k none {home}; head -c 4096 /dev/zero >{home}/a")
+    set_keys(site, "maxClients=5000", kind="proxy")
     site.type("mqadmin transferLeader -b RaftNode00 -i n2")
     with site.under_load():
         start_in_background(site, "Restarting")
