@@ -219,7 +219,7 @@ check() {
 }
 
 smoke() {
-    if need "Go 1.25, or 1.22 with GOTOOLCHAIN=auto" golang-go has_go; then
+    if need "Go 1.27, or 1.22 with GOTOOLCHAIN=auto" golang-go has_go; then
         in_background "$python" -m tests.chaos run --seed 0xC4A06 --faults 8
     fi
     need "a JDK with Maven" "default-jdk-headless maven" has javac mvn
@@ -231,7 +231,7 @@ smoke() {
 
 # The smaller files take their versions from the largest one.
 lock() {
-    set -- uv pip compile --quiet --universal --python-version 3.11 --no-annotate \
+    set -- uv pip compile --quiet --universal --python-version 3.14 --no-annotate \
         --custom-compile-command "./test.sh lock" pyproject.toml "$@"
     tool "$@" --extra test --output-file "$(constraints_of test)" || return
     for smaller in test-ci test-unit; do

@@ -86,7 +86,7 @@ release_lock() {
 
 PROBE='
 import sys
-if sys.version_info < (3, 11):
+if sys.version_info < (3, 14):
     sys.exit(4)
 try:
     import ensurepip, venv
@@ -98,22 +98,23 @@ except ImportError:
 # install_lines APT_PACKAGES
 install_lines() {
     warn "  Debian, Ubuntu, WSL2:  sudo apt-get install $1"
-    warn "  Fedora, RHEL:          sudo dnf install python3.12"
-    warn "  macOS:                 brew install python@3.13"
+    warn "  Fedora, RHEL:          sudo dnf install python3.14"
+    warn "  macOS:                 brew install python@3.14"
     warn "Or name one: PYTHON=/path/to/python3"
 }
 
-# Run each candidate: a version manager's shim can be on PATH without its Python.
+# Run each candidate: a version manager's shim can be on PATH without its Python. 3.14 comes first,
+# because lz4 has no wheel for 3.15.
 find_python() {
     lacks_ensurepip=
-    for candidate in ${PYTHON:+"$PYTHON"} python3.13 python3.12 python3.11 python3; do
+    for candidate in ${PYTHON:+"$PYTHON"} python3.14 python3.15 python3; do
         probe_output=$("$candidate" -I -c "$PROBE" 2>/dev/null)
         case $? in
         0)
             base_python=$candidate
             return 0
             ;;
-        4) problem="is older than 3.11" ;;
+        4) problem="is older than 3.14" ;;
         5)
             problem="has no ensurepip"
             lacks_ensurepip=${lacks_ensurepip:-$probe_output}
@@ -132,8 +133,8 @@ fail_no_python() {
         warn "$lacks_ensurepip is here, but without ensurepip, which makes virtual environments."
         install_lines "$lacks_ensurepip-venv"
     else
-        warn "No usable Python: ledgermq needs 3.11 or newer, with ensurepip."
-        install_lines "python3 python3-venv   (Ubuntu 22.04: python3.11 python3.11-venv)"
+        warn "No usable Python: ledgermq needs 3.14 or newer, with ensurepip."
+        install_lines "python3.14 python3.14-venv"
     fi
     exit "$EXIT_NO_PYTHON"
 }

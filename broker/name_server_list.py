@@ -6,7 +6,7 @@ import logging
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net import address_server
 from ledgermq.base.net.addresses import without_password
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import cancel_all
 
 from .config.fields import BrokerConfig

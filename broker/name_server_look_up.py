@@ -6,7 +6,7 @@ import logging
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.look_up import servers_behind
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import cancel_all, wait_up_to
 
 from .config.fields import BrokerConfig

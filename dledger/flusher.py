@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ledgermq.base.errors import StorageError
-from ledgermq.base.override import override
+from typing import override
 
 from .group_commit import GroupCommit
 from .host import Host

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ledgermq.base.net.own_machine import HOW_TO_OPEN
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading
 from ledgermq.remoting.acl.access import Access

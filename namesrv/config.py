@@ -10,7 +10,7 @@ from ledgermq.base.config.keys import key
 from ledgermq.base.config.paths import path_of
 from ledgermq.base.config.properties import COMMAND_LINE
 from ledgermq.base.net.addresses import is_loopback
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.process.configuration import OnePortConfig
 from ledgermq.process.reading import ConfigReader, Reading
 from ledgermq.process.user_keys import OPTIONAL_READERS, InnerKeys

@@ -20,7 +20,7 @@ jobs:
       fail-fast: false
       matrix:
         # The oldest supported Python, and the newest release.
-        python: ["3.11", "3"]
+        python: ["3.14", "3.15"]
         # The commands of .ci/run.
         command: [./test.sh, ./test.sh check, ./test.sh smoke]
     # As root on Debian, test.sh installs what is missing: a JDK, Go, Chromium.
@@ -47,7 +47,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.14"
       # With CI=true, the tests that need Linux would fail instead of being skipped.
       - run: CI=false ./test.sh
       - if: ${{ !cancelled() }}

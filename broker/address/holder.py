@@ -10,7 +10,7 @@ from contextlib import suppress
 from subprocess import DEVNULL, PIPE, STDOUT
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.bodies.route import LOAD_BALANCER
 

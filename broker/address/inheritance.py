@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.requests.context import RequestContext

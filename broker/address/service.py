@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from ledgermq.base.net.addresses import join_address, without_brackets
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.services import BrokerService

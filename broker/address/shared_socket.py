@@ -18,7 +18,7 @@ from pathlib import Path
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.acceptor import Acceptor
 from ledgermq.base.net.listening import BACKLOG, EVERY_ADDRESS, cannot_listen
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 
 from .holder import Holder

@@ -1,6 +1,6 @@
 """Counts the requests to an `ObjectStore`; clouds charge for them."""
 
-from ledgermq.base.override import override
+from typing import override
 
 from .store import PAGE, Listed, ObjectStore
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import BinaryIO, TypeVar
 
 from ledgermq.base.flush import flush_folder, flush_to_disk
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.threads import start_thread
 
 from .store import PAGE, DeniedError, Listed, MissingError, ObjectStore, UnavailableError

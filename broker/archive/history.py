@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.log.history import ArchiveReadError, History, OldMessages
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullResult, PullStatus, select_matches, units_to_scan

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import obstore.store
 
 from ledgermq.base.errors import CallerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.archive_keys import ArchiveKeys
 from ledgermq.remoting.acl.credentials import Credentials
 

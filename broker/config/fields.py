@@ -12,7 +12,7 @@ from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.own_machine import ips_of
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.process.configuration import ServerConfig
 from ledgermq.process.restrictions import RESTRICTIONS
 from ledgermq.process.user_keys import OPTIONAL_READERS

@@ -18,7 +18,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.open_files import max_connections
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.services import BrokerService, Job

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.consumers.health.obstacles import Obstacles

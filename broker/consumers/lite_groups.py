@@ -9,7 +9,7 @@ from typing import Final, assert_never
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.delivery.pop.keys.rows import key_of
 from ledgermq.broker.delivery.pop.keys.subscribers import (
     KEPT_CLAIMS,

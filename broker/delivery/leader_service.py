@@ -6,7 +6,7 @@ from abc import abstractmethod
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.leader_task import LeaderTask

@@ -3,7 +3,7 @@
 import struct
 from collections.abc import Callable
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
 from ledgermq.broker.key_index.record_keys import ITERATION_BYTES, RecordKeys, read_entry_keys
 from ledgermq.dledger.ids import Standing

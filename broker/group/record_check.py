@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from ledgermq.base.checksum import crc32
 from ledgermq.base.errors import PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.compiled import twin_in

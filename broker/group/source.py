@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from ledgermq.base.errors import PeerError, StorageError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit

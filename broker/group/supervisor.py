@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.registration import Registrar
 from ledgermq.broker.services import BrokerService, Job

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.closing import close_all

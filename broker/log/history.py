@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import NoReturn, Protocol
 
 from ledgermq.base.errors import PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.remoting.codes import ResponseCode

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 
 from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.base.latency import CommitTimer
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.broker.log.drafts import Drafts

@@ -18,7 +18,7 @@ from functools import partial
 from typing import NamedTuple
 
 from ledgermq.base.errors import PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten, OutgoingRecord
 from ledgermq.broker.log.drafts import Drafts

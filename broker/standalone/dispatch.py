@@ -15,7 +15,7 @@ from concurrent.futures import Executor
 from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError, StorageError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 
 from ledgermq.base import budget
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.log.keeper_base import KeeperBase

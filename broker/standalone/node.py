@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar
 
 from ledgermq.base.errors import LedgerMQError, PeerError, StorageError
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from pathlib import Path
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.log.reader import Dispatched, RecordSource
 from ledgermq.broker.retention.parcels.catalog import Catalog, LogView
 from ledgermq.dledger.disk import Disk, replace_file

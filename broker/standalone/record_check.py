@@ -4,7 +4,7 @@ import struct
 from collections.abc import Sequence
 
 from ledgermq.base.checksum import crc32
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.log.record_checksum import is_damaged
 from ledgermq.broker.queues.consume_queue import Unit

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from concurrent.futures import Executor
 
 from ledgermq.base.errors import PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.log.record_checksum import is_damaged

@@ -16,7 +16,7 @@ import msgspec
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.access import initial_users
 from ledgermq.broker.config.fields import BrokerConfig

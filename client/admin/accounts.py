@@ -1,6 +1,6 @@
 """Operations on the accounts and allow-listed addresses of a server's plain_acl.yml."""
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.remoting.bodies.acl import RulesBody
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.acl import (

@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from typing import Self
 
 from ledgermq.base.clock import wall_ms
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.arguments import Seconds, to_ms
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.consumer import push_consumer, simple_consumer
 from ledgermq.client.consumer.handlers.stop_signals import StopRequest, run_until, stop_on_signal
 from ledgermq.client.errors import ClientClosed

@@ -10,7 +10,7 @@ __all__ = ["MessageExt", "with_blocking_messages"]
 P = ParamSpec("P")
 
 if TYPE_CHECKING:
-    from ledgermq.base.override import override
+    from typing import override
 
     class MessageExt(AsyncMessageExt):
         """A message whose methods block: `message.ack()`, without `await`."""

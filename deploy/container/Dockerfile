@@ -1,23 +1,22 @@
 # A name server, a broker, mqproxy or the tools, by the command; docs/containers.md.
 #   docker build -t ledgermq -f deploy/container/Dockerfile .
-ARG BASE=docker.io/library/debian:trixie-slim
+ARG BASE=docker.io/library/python:3.14-slim-trixie
 
 FROM ${BASE} AS build
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends gcc libc6-dev python3-dev python3-venv zlib1g-dev
+    && apt-get install -y --no-install-recommends gcc libc6-dev zlib1g-dev
 COPY . /src
-# Debug symbols are a large part of the compiled modules. zstandard uses its cffi backend only on PyPy.
+# Debug symbols are a large part of the compiled modules.
 # Only `ledgermq init`, which prepares machines with systemd, needs cryptography.
 RUN python3 -m venv /opt/ledgermq \
-    && /opt/ledgermq/bin/pip install --no-cache-dir "/src[dashboard,lz4,s3,zstd]" \
+    && /opt/ledgermq/bin/pip install --no-cache-dir "/src[dashboard,lz4,s3]" \
     && /opt/ledgermq/bin/pip uninstall -y pip cryptography cffi pycparser \
-    && rm -f /opt/ledgermq/lib/python3*/site-packages/zstandard/_cffi* \
     && find /opt/ledgermq -name '*.so' -exec strip --strip-debug {} +
 
 FROM ${BASE}
 # openssl creates the default certificate of mqproxy. The S3 client needs CA certificates, even for HTTP.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates openssl python3 \
+    && apt-get install -y --no-install-recommends ca-certificates openssl \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/*
 COPY --from=build /opt/ledgermq /opt/ledgermq
 ENV PATH=/opt/ledgermq/bin:$PATH

@@ -5,7 +5,7 @@ from typing import Final
 
 import click
 
-from ledgermq.base.override import override
+from typing import override
 
 _PER_SECOND: Final = {"ms": 1000, "s": 1}
 _DURATION: Final = re.compile(r"(\d{1,9}\.?\d{0,9}|\.\d{1,9})(ms|s)?", re.ASCII)

@@ -36,10 +36,7 @@ async def cancel_all(*tasks: asyncio.Future[Any] | None) -> None:
 
 
 async def wait_up_to(timeout_s: float | None, work: Awaitable[object]) -> None:
-    """Wait for `work`, and cancel it after the timeout.
-
-    Unlike `asyncio.wait_for` before Python 3.12, it never loses a cancellation of its caller.
-    """
+    """Wait for `work`, and cancel it after the timeout."""
     try:
         async with asyncio.timeout(timeout_s):
             await work

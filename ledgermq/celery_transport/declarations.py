@@ -14,7 +14,7 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils.functional import LRUCache
 from kombu.utils.uuid import uuid
 
-from ledgermq.base.override import override
+from typing import override
 
 from .inbox import Inbox
 from .link import Link

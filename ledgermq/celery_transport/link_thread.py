@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.connection.thread_call import Signal
 from ledgermq.client.sync.loop_thread import LoopThread
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from kombu.transport import virtual
 
 from ledgermq import __version__
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client import errors
 
 from .channel import Channel as OwnChannel

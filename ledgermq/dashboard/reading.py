@@ -5,7 +5,7 @@ Actions ask the whole cluster: what they change must change everywhere.
 
 from msgspec import structs
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError

@@ -110,7 +110,7 @@ def _name(text: str) -> x509.Name:
 def _builder(
     subject: x509.Name, key: _Key, issuer: x509.Name, signer: _Key, ends: datetime
 ) -> x509.CertificateBuilder:
-    """Python 3.13 and later demand the key usage and both key identifiers."""
+    """Python demands the key usage and both key identifiers."""
     is_ca = key is signer
     usage = x509.KeyUsage(
         digital_signature=not is_ca, key_cert_sign=is_ca, crl_sign=is_ca, content_commitment=False,

@@ -27,7 +27,7 @@ _EXAMPLE_IP: Final = b"192.168.0.100"
 _COMMAND_S, _LOG_LINES = 120, 12
 _SBIN: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INSTALL_ADVICE: Final = (
-    f"Install ledgermq with the system's Python: /usr/bin/python3 -m venv {INSTALL}-1, and then"
+    f"Install ledgermq with the system's Python: python3.14 -m venv {INSTALL}-1, and then"
     f" {INSTALL}-1/bin/pip install. See docs/reference/deployment.md."
 )
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.consumer.handlers.retry_rules import summary
 from ledgermq.client.consumer.push_consumer import Consumer

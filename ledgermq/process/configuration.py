@@ -15,7 +15,7 @@ from ledgermq.base.config.properties import DEFAULT, with_source
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.own_machine import OwnMachine, Refusal, refuses_none
 from ledgermq.base.net.tls import settings as tls_settings
-from ledgermq.base.override import override
+from typing import override
 
 from .restrictions import RESTRICTIONS
 

@@ -74,7 +74,7 @@ class LogFile(logging.handlers.RotatingFileHandler):
     """
 
     def __init__(self, path: Path) -> None:
-        # A container's log is a pipe, which cannot be rotated; Python 3.13 fails when it tries.
+        # A container's log is a pipe, which cannot be rotated; Python fails when it tries.
         can_rotate = path.is_file() or not path.exists()
         super().__init__(
             path,

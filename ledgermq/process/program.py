@@ -17,7 +17,7 @@ from ledgermq.base.net.addresses import is_loopback
 from ledgermq.base.net.listening import wait_for_closing_ports
 from ledgermq.base.net.open_files import raise_file_limit
 from ledgermq.base.net.own_machine import HOW_TO_OPEN
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.remoting.acl.access import Access
 
 from . import loaded, refused_start

@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.process.daemon import tune_malloc
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading

@@ -21,7 +21,7 @@ from ledgermq.base.net.addresses import (
     split_name_servers,
     without_brackets,
 )
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.process.configuration import OnePortConfig
 from ledgermq.process.reading import ConfigReader, Reading
 from ledgermq.process.user_keys import OPTIONAL_READERS, UserKeys

@@ -72,7 +72,6 @@ class RemotingClient:
             address, self._open(address)
         )
         try:
-            # Not wait_for: on Python 3.11 it can swallow the caller's own cancellation.
             async with asyncio.timeout(timeout_ms / 1000):
                 return await asyncio.shield(opening)
         except TimeoutError as e:

@@ -9,7 +9,7 @@ from typing import Final
 from ledgermq.base.net.addresses import join_address
 from ledgermq.base.net.tls.contexts import ServerTls
 from ledgermq.base.net.tls.gate import Gate
-from ledgermq.base.override import override
+from typing import override
 
 from .acl.white_addresses import WhiteAddresses
 from .proxy_header import MAX_BYTES, ProxyHeader, parse_header

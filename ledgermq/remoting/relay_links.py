@@ -10,7 +10,7 @@ from typing import Final
 from ledgermq.base.budget import Budget
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.shared_tasks import SharedTasks
 from ledgermq.remoting.client import open_connection
 from ledgermq.remoting.codes import RequestCode, ResponseCode

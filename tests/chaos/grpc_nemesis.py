@@ -8,7 +8,7 @@ from random import Random
 from unittest.mock import patch
 
 from ledgermq.admin import mqadmin
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.local.chaos.catalogue.faults import Kind, Victims
 from ledgermq.local.cluster.layout import CLIENTS, GROUP
 from ledgermq.tooling.report.record import RunRecord

@@ -13,7 +13,7 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records
 from tests.golden.captured import DATA
-from tests.support import unpack, until
+from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.requests import pull_request, send_request
 from tests.support.standalone import StandaloneBroker
@@ -26,7 +26,7 @@ COUNT = 90
 async def opened(kind: str, folder: Path) -> AsyncIterator[BrokerApp]:
     """Start a broker on an unpacked store."""
     with tarfile.open(DATA / "store-format-1" / f"{kind}.tar.xz") as packed:
-        unpack(packed, folder)
+        packed.extractall(folder)
     if kind == "master":
         async with StandaloneBroker(folder) as broker:
             yield broker.app

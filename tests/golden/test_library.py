@@ -17,7 +17,7 @@ from ledgermq.dledger.embedded import frames
 from ledgermq.dledger.embedded.proposals import Batch, Gap, NoRoom
 from tests.golden.captured import DATA
 from tests.integration.dledger.library.nodes import SMALL_FILES, Sum, new_address
-from tests.support import unpack, until
+from tests.support import until
 
 NUMBERS = range(420)
 
@@ -42,7 +42,7 @@ async def write(folder: Path) -> None:
 
 async def test_stores_of_format_1_open_whole(tmp_path):
     with tarfile.open(DATA / "node-1.tar.xz") as packed:
-        unpack(packed, tmp_path)
+        packed.extractall(tmp_path)
     async with node_in(tmp_path, None) as log, node_in(tmp_path, Sum()) as summing:
         await log.sync()
         assert [int(entry.data) async for entry in log.entries()] == list(NUMBERS[200:])

@@ -10,7 +10,7 @@ from ledgermq import Admin, SimpleConsumer
 from ledgermq.broker.app import BrokerApp
 from ledgermq.remoting.bodies.layout import Cut
 from tests.golden.release_sample import ENDS, LOG_FILE_BYTES, ORDERS, WAIT_S, has, path_of
-from tests.support import unpack, until
+from tests.support import until
 from tests.support.brokers import GROUP, HOST, Brokers, pull_all
 from tests.support.releases import RELEASES
 from tests.support.users import SHOP, SHOP_RULES
@@ -20,7 +20,7 @@ from tests.support.users import SHOP, SHOP_RULES
 @pytest.mark.parametrize("commit", RELEASES)
 async def test_store_opens_whole(commit: str, end: str, tmp_path: Path, monkeypatch) -> None:
     with tarfile.open(path_of(commit)) as packed:
-        unpack(packed, tmp_path)
+        packed.extractall(tmp_path)
         written_s = max(member.mtime for member in packed)
     # On any day, the node starts when the timers and pops are due and no message has expired.
     time_ns, shift_ns = time.time_ns, int(written_s + 2 * WAIT_S - time.time()) * 10**9

@@ -9,13 +9,7 @@ from typing import Any
 
 from tests.support.ports import free_ports
 
-__all__ = ["free_ports", "unpack", "until", "wait_until"]
-
-
-def unpack(archive: tarfile.TarFile, folder: Path) -> None:
-    """Extract one of our own archives. Python has no filters before 3.11.4, as in Debian 12."""
-    archive.extraction_filter = getattr(tarfile, "data_filter", None)
-    archive.extractall(folder)
+__all__ = ["free_ports", "until", "wait_until"]
 
 
 async def until(

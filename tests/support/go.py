@@ -111,7 +111,7 @@ def go_tool() -> str:
     found = shutil.which("go") or shutil.which("/usr/local/go/bin/go")
     if found is None:
         raise GoMissingError(
-            "`go` is not on the PATH; install Go 1.25, or 1.22 with GOTOOLCHAIN=auto, for example"
+            "`go` is not on the PATH; install Go 1.27, or 1.22 with GOTOOLCHAIN=auto, for example"
             " `apt install golang-go` or the archive from https://go.dev/dl/"
         )
     return found

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.archive.store import (
     PAGE,
     DeniedError,

@@ -105,7 +105,7 @@ def _send(
             f"cannot read token, namespace and ca.crt in {account}: {e.strerror}. Set"
             " automountServiceAccountToken: true for the pod"
         ) from e
-    # Python 3.13 rejects a CA without keyUsage, such as that of MicroK8s; kubectl accepts it.
+    # Python rejects a CA without keyUsage, such as that of MicroK8s; kubectl accepts it.
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
     headers = {"Authorization": f"Bearer {token}", "Content-Type": kind}
     method, body = ("GET", None) if patch is None else ("PATCH", json.dumps(patch))

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.pop.popped import PoppedMessages

@@ -19,7 +19,7 @@ from functools import cache
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.archive import names
 from ledgermq.broker.archive.expiry_rules import ExpiryRules, is_readable

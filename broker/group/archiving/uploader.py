@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError, StorageError
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.archive import names
 from ledgermq.broker.archive.format import Encoded, SnapshotHead, encode_snapshot
 from ledgermq.broker.archive.local_log import LocalLog

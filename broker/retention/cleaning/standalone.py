@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.engine import BeforeRemoval, FindUnread, hold_nothing, keep_nothing

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterator, Seque
 from operator import attrgetter
 
 from ledgermq.base import budget
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.key_index.record_keys import key_hash
 from ledgermq.broker.log.history import ArchiveReadError, History, OldMessages

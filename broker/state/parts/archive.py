@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import get_args
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.state.archive_state import ArchiveOp, ArchiveState, apply_archive_op
 from ledgermq.broker.state.expiry import Expiry
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.config.log_names import REFILL
 from ledgermq.dledger.member_list import MemberList, Members, decode_list
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.state.stale_marks import Holder, MarkRow, StaleMarks
 
 from .base import Change, ChangeKind, Entry, Part, State, Tagged, slices

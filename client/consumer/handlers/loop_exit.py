@@ -57,7 +57,7 @@ def _is_loop_variable(message: object, frame: FrameType) -> bool:
     """Whether the `for` loop that asks for its next item has run its body with `message`."""
     following = (i for i in dis.get_instructions(frame.f_code) if i.offset > frame.f_lasti)
     for store in takewhile(lambda i: i.opname.startswith(_ASSIGNING), following):
-        # Since Python 3.13, one instruction can have two names.
+        # One instruction can have two names.
         names = store.argval if isinstance(store.argval, tuple) else (store.argval,)
         stored = names[:1] if "LOAD" in store.opname else names
         if any(isinstance(name, str) and frame.f_locals.get(name) is message for name in stored):

@@ -6,7 +6,7 @@ from contextvars import copy_context
 from typing import Any
 
 from ledgermq.base.logger import get_logger
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.consumer.handler import Subject
 from ledgermq.client.consumer.handlers.pacer import Pacer
 from ledgermq.client.consumer.handlers.retry_rules import RetryRules, summary

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.consumer.handlers.loop_exit import Outcome
 from ledgermq.client.consumer.handlers.work import Work
 from ledgermq.client.consumer.running_info import handler_info

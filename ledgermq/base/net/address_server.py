@@ -15,7 +15,7 @@ from typing import Any
 from ledgermq.base.errors import shortened
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.base.threads import in_own_thread
 
 from .addresses import is_loopback, split_name_servers, without_password

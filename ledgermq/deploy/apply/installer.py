@@ -28,7 +28,7 @@ from typing import Final, NamedTuple, NoReturn
 REPLY: Final = "ledgermq-reply "
 # Without any request for so long, the connection counts as lost, and the lock ends.
 SILENCE_S: Final = 60
-PACKAGES: Final = "on Debian and Ubuntu: apt-get install python3-venv gcc python3-dev zlib1g-dev"
+PACKAGES: Final = "on Debian and Ubuntu: apt-get install python3.14-venv gcc python3.14-dev zlib1g-dev"
 LINK: Final = Path("/opt/ledgermq")
 # In an installation of ours: one of two marks, and the link to the one before it.
 _PARTIAL, _COMPLETE = "partial", "complete"

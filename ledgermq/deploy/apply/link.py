@@ -25,15 +25,15 @@ _R = TypeVar("_R")
 # The longest call compiles the C extensions.
 _CALL_S, _BEAT_S, _CLOSE_S = 1800, 5, 20
 _PROMPT: Final = "ledgermq-password:"
-_PYTHONS: Final = f"{LINK}/bin/python /usr/bin/python3 /usr/bin/python3.1[1-9] python3"
+_PYTHONS: Final = f"{LINK}/bin/python /usr/bin/python3.1[4-9] /usr/local/bin/python3.1[4-9] python3"
 _LOADER: Final = (
     f'import json, sys; print("\\n{REPLY}[]", flush=True); exec(json.loads(sys.stdin.readline()))'
 )
 _AS_ROOT: Final = (
     f"for p in {_PYTHONS}; do"
-    ' "$p" -c "import sys; sys.exit(sys.version_info < (3, 11))" 2>/dev/null'
+    ' "$p" -c "import sys; sys.exit(sys.version_info < (3, 14))" 2>/dev/null'
     f' && exec "$p" -I -c {shlex.quote(_LOADER)}; done;'
-    ' echo "Install Python 3.11 or newer." >&2'
+    ' echo "Install Python 3.14 or newer." >&2'
 )
 _LOGIN: Final = f'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -S -p {_PROMPT} -- "$@"; fi'
 _SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=10", "--")

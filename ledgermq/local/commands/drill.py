@@ -5,7 +5,7 @@ import logging
 import threading
 from contextlib import ExitStack, closing
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.dashboard.drill import SLOW_MS, Drill, DrillNode, DrillState, LoadState
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node

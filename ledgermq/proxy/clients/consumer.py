@@ -8,7 +8,7 @@ from typing import Final
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.client.consumer.pop.renewal import Held, RenewalQueue
 from ledgermq.client.consumer.pop.subscribed_names import SubscribedNames
 from ledgermq.client.subscription import Subscription

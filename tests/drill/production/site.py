@@ -79,7 +79,7 @@ class Site:
 
     def install(self, address: str, folder: str, wheels: str = "/wheels") -> None:
         pip = f"{folder}/bin/pip install -q $(echo {wheels}/ledgermq-*.whl)[dashboard]"
-        self.at(address, f"python3 -m venv {folder}; {pip}")
+        self.at(address, f"python3.14 -m venv {folder}; {pip}")
 
     def at(self, address: str, text: str) -> str:
         return type_block(self.host(address), text)

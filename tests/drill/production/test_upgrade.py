@@ -124,7 +124,7 @@ def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, li
         site.type(f"scp prod/{bundle} {address}:")
         site.at(address, f"/opt/ledgermq-1/bin/ledgermq join ~admin/{bundle}\n({SECOND_GROUP})")
     site.at(
-        MACHINES[0], "systemctl enable --now ledgermq-dashboard; python3 -m venv /opt/ledgermq-0"
+        MACHINES[0], "systemctl enable --now ledgermq-dashboard; python3.14 -m venv /opt/ledgermq-0"
     )
     site.type('export LEDGERMQ_PROFILE="$PWD/prod/operator.profile"')
     status = "mqadmin groupStatus || true"

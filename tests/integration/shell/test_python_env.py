@@ -16,7 +16,7 @@ FIND = 'if find_python; then echo "took $base_python"; else fail_no_python; fi'
 USABLE = "exit 0"
 SHIM = 'echo "pyenv: command not found" >&2; exit 127'
 TOO_OLD = "exit 4"
-NO_ENSUREPIP = "echo python3.12; exit 5"
+NO_ENSUREPIP = "echo python3.14; exit 5"
 
 
 @pytest.fixture
@@ -29,15 +29,15 @@ def tools(tmp_path: Path) -> Path:
     [
         pytest.param({"python3": USABLE}, "python3", id="the plain name"),
         pytest.param(
-            {"python3.11": USABLE, "python3.13": USABLE}, "python3.13", id="the newest first"
+            {"python3.15": USABLE, "python3.14": USABLE}, "python3.14", id="the one with lz4 first"
         ),
         pytest.param(
-            {"python3.13": SHIM, "python3.12": SHIM, "python3.11": USABLE},
-            "python3.11",
+            {"python3.14": SHIM, "python3.15": USABLE},
+            "python3.15",
             id="a shim that does not run is passed over",
         ),
-        pytest.param({"python3.12": NO_ENSUREPIP, "python3": USABLE}, "python3", id="no ensurepip"),
-        pytest.param({"python3.11": TOO_OLD, "python3": USABLE}, "python3", id="too old inside"),
+        pytest.param({"python3.14": NO_ENSUREPIP, "python3": USABLE}, "python3", id="no ensurepip"),
+        pytest.param({"python3.14": TOO_OLD, "python3": USABLE}, "python3", id="too old inside"),
     ],
 )
 def test_uses_the_first_working_python(tools: Path, pythons: dict[str, str], taken: str) -> None:
@@ -54,7 +54,7 @@ def test_prefers_the_python_of_the_environment_variable(tools: Path, tmp_path: P
 
 @pytest.mark.parametrize(
     ("text", "reason"),
-    [(SHIM, "does not run"), (TOO_OLD, "is older than 3.11"), (NO_ENSUREPIP, "has no ensurepip")],
+    [(SHIM, "does not run"), (TOO_OLD, "is older than 3.14"), (NO_ENSUREPIP, "has no ensurepip")],
 )
 def test_reports_an_unusable_python_of_the_environment_variable(
     tools: Path, tmp_path: Path, text: str, reason: str
@@ -67,10 +67,10 @@ def test_reports_an_unusable_python_of_the_environment_variable(
 
 
 def test_prints_install_commands_without_a_python(tools: Path) -> None:
-    sh.program(tools / "python3.13", SHIM)
+    sh.program(tools / "python3.14", SHIM)
     result = sh.call(FIND, PATH=tools)
     assert result.returncode == 3
-    for line in ("apt-get install python3 python3-venv", "dnf install", "brew install"):
+    for line in ("apt-get install python3.14 python3.14-venv", "dnf install", "brew install"):
         assert line in result.stderr
 
 
@@ -78,7 +78,7 @@ def test_names_the_missing_package_without_ensurepip(tools: Path) -> None:
     sh.program(tools / "python3", NO_ENSUREPIP)
     result = sh.call(FIND, PATH=tools)
     assert result.returncode == 3
-    assert "apt-get install python3.12-venv" in result.stderr
+    assert "apt-get install python3.14-venv" in result.stderr
 
 
 # --- installation -------------------------------------------------------------------------------
@@ -135,7 +135,7 @@ def test_does_not_reinstall_unchanged_sources(checkout: Path, fake_venv: Path) -
 def test_a_command_that_starts_nothing_uses_an_outdated_installation(
     checkout: Path, fake_venv: Path, words: str
 ) -> None:
-    (fake_venv / "lib/python3.11/site-packages/ledgermq/local").mkdir(parents=True)
+    (fake_venv / "lib/python3.14/site-packages/ledgermq/local").mkdir(parents=True)
     shutil.copytree(sh.ROOT / "bin", checkout / "bin")
     script = shutil.copy(sh.ROOT / "fast-try.sh", checkout)
     assert sh.run(script, *words.split(), STORE_ROOT=checkout / "store").returncode == 0
@@ -242,7 +242,7 @@ def test_rebuilds_a_pure_fallback_once_there_is_a_compiler(checkout: Path, fake_
 
 
 def test_compiled_installation_prints_no_hint(checkout: Path, fake_venv: Path) -> None:
-    built = fake_venv / "lib" / "python3.12" / "site-packages" / "ledgermq" / "compiled" / "_a.so"
+    built = fake_venv / "lib" / "python3.14" / "site-packages" / "ledgermq" / "compiled" / "_a.so"
     built.parent.mkdir(parents=True)
     built.touch()
     assert "pure Python" not in sh.call("ensure_venv", root=checkout).stderr
@@ -273,7 +273,7 @@ def test_a_failed_extra_keeps_an_unchanged_installation(
     checkout: Path, fake_venv: Path, changes_a_package: bool
 ) -> None:
     sh.call("ensure_venv", root=checkout)
-    upgraded = fake_venv / "lib" / "python3.12" / "site-packages" / "click-9.dist-info"
+    upgraded = fake_venv / "lib" / "python3.14" / "site-packages" / "click-9.dist-info"
     change = f'mkdir -p "{upgraded}"' if changes_a_package else ":"
     sh.program(fake_venv / "bin" / "python", f'case "$*" in *install*) {change}; exit 1 ;; esac')
     assert sh.call("ensure_venv chaos", root=checkout).returncode == 3
@@ -317,7 +317,7 @@ def test_replaces_an_environment_without_pip_only_if_unused(
     venv = checkout / ".venv"
     sh.program(venv / "bin" / "python", 'case "$*" in *pip*) exit 1 ;; esac')
     (venv / "pyvenv.cfg").write_text("home = /usr/bin\n")
-    theirs = venv / "lib" / "python3.12" / "site-packages" / f"{package}.dist-info"
+    theirs = venv / "lib" / "python3.14" / "site-packages" / f"{package}.dist-info"
     theirs.mkdir(parents=True)
     clears = sh.program(
         tmp_path / "python", f'case "$*" in *--clear*) rm -r "{venv}/lib" ;; esac\n{USABLE}'

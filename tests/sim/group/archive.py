@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from ledgermq.base.override import override
+from typing import override
 from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive import local_log, open_store
 from ledgermq.broker.archive.names import Kind, parse_name

@@ -309,13 +309,13 @@ def test_refuses_a_decompression_bomb(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("sys_flag", "module", "extra"), [(0x101, "lz4.frame", "lz4"), (0x201, "zstandard", "zstd")]
+    ("sys_flag", "module", "advice"), [(0x101, "lz4.frame", r"ledgermq\[lz4\]"), (0x201, "compression.zstd", "built with zstd")]
 )
 def test_error_names_the_missing_library(
-    sys_flag: int, module: str, extra: str, monkeypatch: pytest.MonkeyPatch
+    sys_flag: int, module: str, advice: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, module, None)
-    with pytest.raises(PeerError, match=rf"pip install 'ledgermq\[{extra}\]'"):
+    with pytest.raises(PeerError, match=advice):
         decompress_body(b"x", sys_flag)
 
 

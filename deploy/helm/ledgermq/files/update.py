@@ -91,7 +91,7 @@ def _call(method: str, api: str, path: str, body: object = None) -> Any:
     """Return the API server's response, None for a missing object; else raise an error."""
     token, namespace = ((_ACCOUNT / name).read_text().strip() for name in ("token", "namespace"))
     tls = ssl.create_default_context(cafile=_ACCOUNT / "ca.crt")
-    # Python 3.13 rejects a CA without keyUsage, such as that of MicroK8s; kubectl accepts it.
+    # Python rejects a CA without keyUsage, such as that of MicroK8s; kubectl accepts it.
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}

@@ -19,7 +19,7 @@ from ledgermq.dledger import (
     snapshot_transfer,
 )
 from ledgermq.dledger.embedded import proposals
-from tests.support import unpack, until
+from tests.support import until
 from tests.support.certificates import Authority
 
 from .nodes import SMALL_FILES, Nodes, Sum, fill, new_address
@@ -125,7 +125,7 @@ async def test_store_or_port_of_another_node_is_refused(tmp_path):
 
 async def test_store_of_a_broker_is_refused_and_stays_as_it_is(tmp_path):
     with tarfile.open(min((GOLDEN / "releases").iterdir())) as archive:
-        unpack(archive, tmp_path)
+        archive.extractall(tmp_path)
     before, log = sorted(tmp_path.rglob("*")), next(tmp_path.rglob("identity.json")).parent
     for folder in (log, log.parent):
         with pytest.raises(NodeStopped, match=re.escape(str(folder)) + ".* a broker's store"):
