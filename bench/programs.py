@@ -113,7 +113,7 @@ class Program:
             raise LoadError(self._failure(f"ended with status {self._process.returncode}"))
         try:
             found = json.loads(out.strip().splitlines()[-1])
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             raise LoadError(self._failure(f"printed no JSON but {out[:200]!r}")) from None
         if not isinstance(found, dict):
             raise LoadError(self._failure(f"printed {out[:200]!r}"))

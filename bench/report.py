@@ -177,7 +177,14 @@ def _outages(result: Mapping[str, Any]) -> str:
         return f"| {' | '.join(cells)} |"
 
     return "\n\n".join(
-        "\n".join([f"#### {title}", "", *_OUTAGES_HEAD, *map(line, clients, clients.values())])
+        "\n".join(
+            [
+                f"#### {title}",
+                "",
+                *_OUTAGES_HEAD,
+                *map(line, clients, clients.values(), strict=True),
+            ]
+        )
         for title, clients in found.items()
     )
 

@@ -7,7 +7,6 @@ RocketMQ does not have begins with `ledgermq_`.
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
@@ -34,7 +33,6 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.transaction import LateCommit
 from ledgermq.remoting.names import DLQ_PREFIX, is_broker_group
 
-K = TypeVar("K")
 # Language and version of a client.
 _Program = tuple[str, int]
 
@@ -281,7 +279,7 @@ def _add_archive(figures: Figures, state: Mapping[str, str]) -> None:
         )
 
 
-def _samples(
+def _samples[K](
     values: Iterable[tuple[K, int]], labels_of: Callable[[K], dict[str, str]]
 ) -> Iterator[Sample]:
     return ((labels_of(name), value) for name, value in values)

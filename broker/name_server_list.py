@@ -2,11 +2,11 @@
 
 import asyncio
 import logging
+from typing import override
 
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net import address_server
 from ledgermq.base.net.addresses import without_password
-from typing import override
 from ledgermq.base.tasks import cancel_all
 
 from .config.fields import BrokerConfig

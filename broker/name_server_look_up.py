@@ -2,11 +2,11 @@
 
 import asyncio
 import logging
+from typing import override
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.look_up import servers_behind
-from typing import override
 from ledgermq.base.tasks import cancel_all, wait_up_to
 
 from .config.fields import BrokerConfig

@@ -5,10 +5,7 @@ import warnings
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
-from typing import Any, ParamSpec, Protocol, Self, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any, Protocol, Self
 
 
 class _Client(Protocol):
@@ -17,13 +14,11 @@ class _Client(Protocol):
     async def close(self) -> None: ...
 
 
-C = TypeVar("C", bound=_Client)
-
 # Each client takes these functions over as its methods. With a base class `help()` would describe
 # them again for each client.
 
 
-async def enter(self: C) -> C:
+async def enter[C: _Client](self: C) -> C:
     """Start the client."""
     return await self.start()
 
@@ -36,7 +31,7 @@ async def leave(self: _Client, *_: Any, **__: Any) -> None:
     await self.close()
 
 
-class Block(AbstractAsyncContextManager[T]):
+class Block[T](AbstractAsyncContextManager[T]):
     """An `async with` block. It warns if the program has called its method without `async with`."""
 
     def __init__(self, method: str, block: AbstractAsyncContextManager[T]) -> None:
@@ -66,7 +61,7 @@ class Block(AbstractAsyncContextManager[T]):
             )
 
 
-def block(method: Callable[P, AsyncIterator[T]]) -> Callable[P, Block[T]]:
+def block[**P, T](method: Callable[P, AsyncIterator[T]]) -> Callable[P, Block[T]]:
     """Turn a generator method into one for `async with`."""
     make = asynccontextmanager(method)
 

@@ -21,7 +21,7 @@ class Decision(PicklableException):
 
     # The messages that it names, each with its own decision if `combined` has added it. Private,
     # because the subclasses of applications may have an attribute `messages`.
-    _named: "list[tuple[MessageExt, Decision | None]] | None" = None
+    _named: list[tuple[MessageExt, Decision | None]] | None = None
 
 
 def _name(decision: Decision, messages: Iterable[MessageExt] | None) -> None:

@@ -103,7 +103,7 @@ def observed_handler(
 
 
 @contextmanager
-def _observed_batch(contexts: list["_Observed"]) -> Iterator[None]:
+def _observed_batch(contexts: list[_Observed]) -> Iterator[None]:
     def leave(context: _Observed, *outcome: Any) -> None:
         context.__exit__(*outcome)  # a hook that catches an error speaks for one message only
 

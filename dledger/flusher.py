@@ -6,9 +6,9 @@ A mark needs two fsyncs of its own, for which no commit should wait.
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import override
 
 from ledgermq.base.errors import StorageError
-from typing import override
 
 from .group_commit import GroupCommit
 from .host import Host

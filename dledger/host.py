@@ -13,7 +13,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from ledgermq.base.clock import lease_ms, wall_ms
 
@@ -22,7 +22,6 @@ from .worker import Worker
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 # Has the arguments and results of `getaddrinfo`.
 LookUp = Callable[..., Awaitable[Any]]
 
@@ -81,7 +80,7 @@ class Host:
     look_up: LookUp = look_up_by_loop
 
 
-async def finish_in_thread(threads: Executor, function: Callable[..., T], *args: object) -> T:
+async def finish_in_thread[T](threads: Executor, function: Callable[..., T], *args: object) -> T:
     """Call a function that changes files in a thread; a cancelled caller waits for its end.
 
     Otherwise the caller would release its lock while the thread still changes the files.

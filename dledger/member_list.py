@@ -59,11 +59,11 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
         """The records of `replaced` and `moved`."""
         return merged(self.replaced, self.moved)
 
-    def with_records(self, records: Sequence[Record]) -> "MemberList":
+    def with_records(self, records: Sequence[Record]) -> MemberList:
         """Return this list with other records."""
         return msgspec.structs.replace(self, replaced=stores_in(records), moved=moves_in(records))
 
-    def after(self, earlier: "MemberList | None") -> "MemberList":
+    def after(self, earlier: MemberList | None) -> MemberList:
         """Return this list as a snapshot keeps it: with the records of the earlier ones."""
         return self.with_records(merged(earlier.records if earlier else (), self.records))
 
@@ -78,7 +78,7 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
         stores = {i: member.store_id for i, member in self.members.items() if member.store_id}
         return Binding(self.term, self.index, stores)
 
-    def applied_to(self, configured: "MemberList") -> "MemberList":
+    def applied_to(self, configured: MemberList) -> MemberList:
         """Return the members of a configuration file, with the store ids of this list."""
         members = with_stores(configured.members, self.binding.stores)
         return MemberList(self.index, self.term, members, from_file=True)

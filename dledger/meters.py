@@ -2,9 +2,6 @@
 
 from collections import deque
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 ROUND_MS = 400
 _ROUNDS = 5
@@ -65,7 +62,7 @@ class CallMeter:
         self._starts_ms: list[int] = []
         self._last_ms = 0
 
-    def run(self, call: Callable[..., T], *args: object) -> T:
+    def run[T](self, call: Callable[..., T], *args: object) -> T:
         """Call a function; several threads may do so at once."""
         start_ms = self._mono_ms()
         self._starts_ms.append(start_ms)

@@ -25,7 +25,7 @@ def find_read() -> Read | None:
         import ctypes  # noqa: PLC0415 (slow to import, and some builds lack it)
 
         preadv2 = ctypes.CDLL(None, use_errno=True).preadv64v2
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return None
     preadv2.restype, view = ctypes.c_ssize_t, (ctypes.c_char * 0).from_buffer
 

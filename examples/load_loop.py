@@ -128,7 +128,7 @@ def main() -> int:
         except ClientError as e:
             print(e, file=sys.stderr)
             return 1
-        except (KeyboardInterrupt, asyncio.CancelledError):
+        except KeyboardInterrupt, asyncio.CancelledError:
             pass
     print(f"all: success {load.all_successes} failure {load.all_failures}")
     return 0

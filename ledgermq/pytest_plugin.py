@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 @pytest.fixture
 def ledgermq_cluster(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> "Iterator[Cluster | SyncCluster]":
+) -> Iterator[Cluster | SyncCluster]:
     """Three real brokers for one test; NAMESRV_ADDR has their address.
 
     A test that is a coroutine awaits the methods (`Cluster` of ledgermq.testing), any other calls
@@ -29,7 +29,7 @@ def ledgermq_cluster(
 @pytest.fixture
 def ledgermq_grpc_cluster(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> "Iterator[Cluster | SyncCluster]":
+) -> Iterator[Cluster | SyncCluster]:
     """Like `ledgermq_cluster`, with mqproxy for gRPC clients; ROCKETMQ_ENDPOINT has its address."""
     yield from _running(request, monkeypatch, grpc=True)
 
@@ -37,13 +37,13 @@ def ledgermq_grpc_cluster(
 @pytest.fixture
 def ledgermq_chaos_cluster(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> "Iterator[Cluster | SyncCluster]":
+) -> Iterator[Cluster | SyncCluster]:
     """Like `ledgermq_cluster`, with toxiproxy on its links: for `partition`, `latency`, `links`."""
     yield from _running(request, monkeypatch, toxiproxy=True)
 
 
 @pytest.fixture(scope="session")
-def ledgermq_session_cluster() -> "Iterator[SyncCluster]":
+def ledgermq_session_cluster() -> Iterator[SyncCluster]:
     """Three real brokers for the whole test run, for programs that keep their clients.
 
     NAMESRV_ADDR has their address. Messages and offsets stay from one test to the next.
@@ -62,7 +62,7 @@ def _running(
     *,
     grpc: bool = False,
     toxiproxy: bool = False,
-) -> "Iterator[Cluster | SyncCluster]":
+) -> Iterator[Cluster | SyncCluster]:
     from ledgermq.testing import Cluster, cluster  # noqa: PLC0415  # see above
 
     _warn_of_running_clients()

@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from ledgermq import Consumer, ConsumerStats, SimpleConsumer, sync
 from ledgermq.broker.config.fields import BrokerConfig
@@ -54,7 +54,6 @@ from ledgermq.tooling.waiting import wait_for
 
 __all__ = ["AsyncFault", "Cluster", "Fault", "SyncCluster", "TrialError", "cluster", "drain"]
 
-_Result = TypeVar("_Result")
 _VICTIM_S = 10.0
 _PAUSE_S = 0.05
 _NO_TOXIPROXY = (
@@ -255,7 +254,7 @@ class SyncCluster:
         self.kill(PROXY)
         self.restart(PROXY)
 
-    def _inject(self, fault: Callable[[Traffic, bool], _Result]) -> _Result:
+    def _inject[Result](self, fault: Callable[[Traffic, bool], Result]) -> Result:
         """Call a fault, with whether it is the last try, until it has a victim and a leader."""
         end_s = time.monotonic() + _VICTIM_S
         while True:
@@ -263,7 +262,7 @@ class SyncCluster:
             try:
                 with Traffic(self.nameserver) as traffic:
                     return fault(traffic, is_last_try)
-            except (ForbiddenFaultError, InvalidArgument, WrongType):
+            except ForbiddenFaultError, InvalidArgument, WrongType:
                 raise
             except Unanswered as e:
                 if is_last_try:

@@ -4,9 +4,9 @@ import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
+from typing import override
 
 from ledgermq.base.net.own_machine import HOW_TO_OPEN
-from typing import override
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading
 from ledgermq.remoting.acl.access import Access

@@ -4,13 +4,13 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import override
 
 from ledgermq.base.config import values as v
 from ledgermq.base.config.keys import key
 from ledgermq.base.config.paths import path_of
 from ledgermq.base.config.properties import COMMAND_LINE
 from ledgermq.base.net.addresses import is_loopback
-from typing import override
 from ledgermq.process.configuration import OnePortConfig
 from ledgermq.process.reading import ConfigReader, Reading
 from ledgermq.process.user_keys import OPTIONAL_READERS, InnerKeys

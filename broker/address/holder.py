@@ -8,9 +8,9 @@ import signal
 from collections.abc import Callable
 from contextlib import suppress
 from subprocess import DEVNULL, PIPE, STDOUT
+from typing import override
 
 from ledgermq.base.clock import mono_ms
-from typing import override
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.bodies.route import LOAD_BALANCER
 

@@ -6,10 +6,10 @@ reject their pulls, and give the queues of the missing members to the others.
 
 import asyncio
 from contextlib import suppress
+from typing import override
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
-from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.requests.context import RequestContext

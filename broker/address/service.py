@@ -3,10 +3,10 @@
 import asyncio
 import socket
 from contextlib import suppress
+from typing import override
 
 from ledgermq.base.net.addresses import join_address, without_brackets
 from ledgermq.base.net.tls.contexts import ClientTls
-from typing import override
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.services import BrokerService

@@ -14,11 +14,11 @@ import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, chdir, contextmanager, suppress
 from pathlib import Path
+from typing import override
 
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.acceptor import Acceptor
 from ledgermq.base.net.listening import BACKLOG, EVERY_ADDRESS, cannot_listen
-from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 
 from .holder import Holder
@@ -159,7 +159,7 @@ class SharedSocket(Holder):
             with socket.socket(socket.AF_UNIX) as link:
                 try:
                     group, sockets = await self._receive_from(link, path)
-                except (TimeoutError, BlockingIOError):
+                except TimeoutError, BlockingIOError:
                     is_stalled = True
                     continue
                 except OSError:  # the file of a killed node

@@ -5,7 +5,7 @@ It downloads only directories and the blocks that it needs, and holds one piece 
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import groupby
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry import Buffer
@@ -17,8 +17,6 @@ from .piece_memory import PieceMemory
 from .pieces import checked
 from .sorting import sort_entries
 from .store import MissingError
-
-T = TypeVar("T")
 
 # A running group replaces its tails by pieces; a read follows this many replacements.
 _REPLACEMENTS = 3
@@ -106,7 +104,7 @@ class ArchivedLog:
         """Return the entries of an extent, and perhaps their neighbours."""
         return (await self._from_part(extent, self.archive.entries)).entries
 
-    async def _from_part(self, extent: Extent, read: Callable[[Name], Awaitable[T]]) -> T:
+    async def _from_part[T](self, extent: Extent, read: Callable[[Name], Awaitable[T]]) -> T:
         name = extent.name
         for _ in range(_REPLACEMENTS):
             try:

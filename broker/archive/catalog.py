@@ -7,7 +7,7 @@ disk, and one thread calls them. SQLite has no checksums, so each row has its ow
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -40,7 +40,6 @@ _SELECT_RUNS: Final = """
 """
 # Pieces that one call of `remove_expired` removes; lookups wait meanwhile.
 _REMOVED_AT_ONCE: Final = 16
-T = TypeVar("T")
 
 
 class CatalogDamagedError(Exception):
@@ -71,7 +70,7 @@ class Run(NamedTuple):
         """Its bytes in the data object."""
         return range(self.blocks[0].at, self.blocks[-1].at + self.blocks[-1].size)
 
-    def block_of(self, offset: int) -> "Run":
+    def block_of(self, offset: int) -> Run:
         """Return the block with one of the run's offsets, as a run of its own."""
         return Run(self.object_name, [next(b for b in self.blocks if offset < _end_offset(b))])
 
@@ -202,7 +201,7 @@ def _seal(value: object) -> bytes:
     return crc32(data).to_bytes(4) + data
 
 
-def _unseal(sealed: object, kind: type[T]) -> T:
+def _unseal[T](sealed: object, kind: type[T]) -> T:
     if not isinstance(sealed, bytes) or sealed[:4] != crc32(sealed[4:]).to_bytes(4):
         raise CatalogDamagedError("a row is missing, or its checksum differs")
     return msgspec.msgpack.decode(sealed[4:], type=kind)

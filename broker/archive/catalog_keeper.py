@@ -6,7 +6,7 @@ import sqlite3
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.tasks import cancel_all, wait_up_to
@@ -29,7 +29,6 @@ _ROUND_S, _MIN_PAUSE_S = 5.0, 0.2
 _AT_ONCE: Final = 8
 # These errors are the disk's. After all others the file is created again.
 _DISK_ERRORS: Final = ("FULL", "IOERR", "CANTOPEN", "BUSY", "READONLY", "NOMEM", "PERM")
-T = TypeVar("T")
 
 
 class CatalogKeeper:
@@ -53,7 +52,7 @@ class CatalogKeeper:
         self._once = LogOnce(log)
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def call(self, function: Callable[[Catalog], T]) -> T:
+    async def call[T](self, function: Callable[[Catalog], T]) -> T:
         """Call a function with the catalog, in its thread.
 
         Raises:
@@ -61,7 +60,7 @@ class CatalogKeeper:
         """
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._call, function)
 
-    def _call(self, function: Callable[[Catalog], T]) -> T:
+    def _call[T](self, function: Callable[[Catalog], T]) -> T:
         try:
             try:
                 return function(self._opened())

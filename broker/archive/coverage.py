@@ -47,7 +47,7 @@ class Coverage(msgspec.Struct, frozen=True, array_like=True):
     next_index: int = 0
     holes: tuple[Hole, ...] = ()
 
-    def up_to(self, head: ArchiveState) -> "Coverage":
+    def up_to(self, head: ArchiveState) -> Coverage:
         """Return the coverage of the same catalog, with a hole for the pieces added since."""
         known = self
         if known.generation != head.generation:
@@ -61,11 +61,11 @@ class Coverage(msgspec.Struct, frozen=True, array_like=True):
             new, holes = replace(new, first_index=holes[-1].first_index), holes[:-1]
         return Coverage(head.generation, new.name.last_index + 1, (*holes, new))
 
-    def without_expired(self, pos: int) -> "Coverage":
+    def without_expired(self, pos: int) -> Coverage:
         """Drop the holes that end at or before a log position."""
         return replace(self, holes=tuple(hole for hole in self.holes if hole.end_pos > pos))
 
-    def replacing(self, hole: Hole, *rest: Hole) -> "Coverage":
+    def replacing(self, hole: Hole, *rest: Hole) -> Coverage:
         """Replace a hole by those parts of it that are still missing."""
         at = self.holes.index(hole)
         return replace(self, holes=(*self.holes[:at], *rest, *self.holes[at + 1 :]))

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sized
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.tasks import cancel_all
@@ -27,7 +27,6 @@ _FAILED_S: Final = 1.0
 
 # An object's name, and the bytes that are read; None: all.
 Key = tuple[str, range | None]
-T = TypeVar("T", bound=Sized)
 
 
 class Downloads:
@@ -45,7 +44,7 @@ class Downloads:
         """Whether a value is in the cache, or its download has started."""
         return key in self._cache or key in self._pending
 
-    async def get(self, key: Key, download: Callable[[], Awaitable[T]]) -> T:
+    async def get[T: Sized](self, key: Key, download: Callable[[], Awaitable[T]]) -> T:
         """Return a value from the cache, or wait for its download.
 
         Raises:

@@ -19,15 +19,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO, override
 
 from ledgermq.base.flush import flush_folder, flush_to_disk
-from typing import override
 from ledgermq.base.threads import start_thread
 
 from .store import PAGE, DeniedError, Listed, MissingError, ObjectStore, UnavailableError
-
-T = TypeVar("T")
 
 MARK = "ledgermq-archive"
 MAX_THREADS = 8
@@ -76,7 +73,7 @@ class FolderStore(ObjectStore):
     async def delete(self, name: str) -> None:
         await self._call(name, lambda: (self._root / name).unlink(missing_ok=True))
 
-    async def _call(self, name: str, work: Callable[[], T]) -> T:
+    async def _call[T](self, name: str, work: Callable[[], T]) -> T:
         """Run `work`; its result or error counts only if the mark exists before and after it."""
 
         def while_mounted() -> T:
@@ -88,7 +85,7 @@ class FolderStore(ObjectStore):
 
         return await self._in_thread(name, while_mounted)
 
-    async def _in_thread(self, name: str, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, name: str, work: Callable[[], T]) -> T:
         try:
             async with asyncio.timeout(self._timeout_s):
                 await self._threads.acquire()
@@ -102,7 +99,7 @@ class FolderStore(ObjectStore):
         except OSError as e:
             raise UnavailableError(self.place, name, e.strerror or str(e)) from e
 
-    def _start(self, work: Callable[[], T]) -> Future[T]:
+    def _start[T](self, work: Callable[[], T]) -> Future[T]:
         """Start a thread, which releases its place in `_threads` when it ends."""
         loop = asyncio.get_running_loop()
 

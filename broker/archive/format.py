@@ -4,7 +4,7 @@ Data objects are in `pieces.py`.
 """
 
 import struct
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -17,7 +17,6 @@ from .names import Kind, Name, manifest_name, parse_name
 VERSION: Final = 1
 _MAGIC: Final = b"LMQA"
 _ENVELOPE = struct.Struct(">4sHI")  # magic, version, length of the header
-T = TypeVar("T")
 
 
 class DamagedObjectError(LedgerMQError):
@@ -258,7 +257,7 @@ def _wrap(name: Name, header: msgspec.Struct, payload: Buffer = b"") -> Encoded:
     return Encoded(str(name._replace(crc=crc32(data))), data)
 
 
-def _unwrap(name: str, data: Buffer, kind: type[T]) -> tuple[T, memoryview]:
+def _unwrap[T](name: str, data: Buffer, kind: type[T]) -> tuple[T, memoryview]:
     parsed = parse_name(name)
     if parsed is None or len(data) < _ENVELOPE.size or parsed.crc != crc32(data):
         raise damaged(name, "its checksum differs from the one in its name")

@@ -4,7 +4,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from ledgermq.base.errors import CallerError
 
@@ -23,7 +23,6 @@ from .pieces import join_piece
 from .restore_points import RestorePoints
 from .store import PAGE, Listed, MissingError, ObjectStore, UnavailableError
 
-T = TypeVar("T")
 _RETRY_PAUSES_S: Final = (0.1, 0.5, 1, 2, 4, 8)
 _ID: Final = re.compile(r"[0-9]{13}-[0-9a-f]{16}")
 
@@ -159,7 +158,7 @@ class ArchiveReader:
         return Tail(directory.span, join_piece(directory, objects))
 
 
-async def _with_retries(call: Callable[[], Awaitable[T]]) -> T:
+async def _with_retries[T](call: Callable[[], Awaitable[T]]) -> T:
     for pause_s in _RETRY_PAUSES_S:
         try:
             return await call()

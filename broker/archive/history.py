@@ -3,9 +3,8 @@
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, override
 
-from typing import override
 from ledgermq.broker.log.history import ArchiveReadError, History, OldMessages
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullResult, PullStatus, select_matches, units_to_scan

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ledgermq.base.errors import LedgerMQError, StorageError
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
@@ -26,7 +26,6 @@ PIECE_BYTES: Final = 16 << 20
 TAIL_BYTES: Final = 4 << 20
 # The thread releases the GIL after each chunk, that is, within about a millisecond.
 _CHUNK_BYTES: Final = 512 << 10 if IS_COMPILED else 64 << 10
-T = TypeVar("T")
 
 
 class LogMovedError(LedgerMQError):
@@ -161,7 +160,7 @@ class LocalLog:
         """Wait for the running read."""
         self._thread.shutdown(wait=True)
 
-    async def _in_thread(self, first: int, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, first: int, work: Callable[[], T]) -> T:
         """Run `work`, which reads entries from `first` on."""
         begin = self._ledger.begin
         try:

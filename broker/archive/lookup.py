@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from ledgermq.base import budget
 from ledgermq.broker.log.history import ArchiveReadError, ArchiveSlowError
@@ -32,7 +32,6 @@ from .store import ObjectStore
 # Clients wait 3 s for most responses.
 WAIT_S: Final = 2.0
 _MAX_WAITING: Final = 1024
-T = TypeVar("T")
 
 
 class Lookup:
@@ -111,7 +110,7 @@ class Lookup:
                 return piece
             await self._wait_for(holes)
 
-    async def _ask(self, question: Callable[[Catalog], T]) -> tuple[T | None, list[Hole]]:
+    async def _ask[T](self, question: Callable[[Catalog], T]) -> tuple[T | None, list[Hole]]:
         """Return a result of the catalog, and the holes that it had below the local log."""
         head = self.head
         # Queues are trimmed before the log's files are removed.

@@ -8,12 +8,11 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 import obstore.store
 
 from ledgermq.base.errors import CallerError
-from typing import override
 from ledgermq.broker.config.archive_keys import ArchiveKeys
 from ledgermq.remoting.acl.credentials import Credentials
 
@@ -174,7 +173,7 @@ def _wait_for_obstore_threads() -> None:
             return
 
 
-def _provider(keys: Credentials) -> "Callable[[], S3Credential]":
+def _provider(keys: Credentials) -> Callable[[], S3Credential]:
     """Unlike keys in the settings, a provider is not combined with $AWS_SESSION_TOKEN."""
     return lambda: {
         "access_key_id": keys.access_key,

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
+from typing import override
 
 from ledgermq.base.config import values as v
 from ledgermq.base.config.paths import path_of
@@ -12,7 +13,6 @@ from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.own_machine import ips_of
-from typing import override
 from ledgermq.process.configuration import ServerConfig
 from ledgermq.process.restrictions import RESTRICTIONS
 from ledgermq.process.user_keys import OPTIONAL_READERS

@@ -12,13 +12,13 @@ notifications, transaction checks and replies back.
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
+from typing import override
 
 from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.open_files import max_connections
 from ledgermq.base.net.tls.contexts import ClientTls
-from typing import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.services import BrokerService, Job

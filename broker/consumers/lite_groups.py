@@ -4,12 +4,11 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, assert_never
+from typing import Final, assert_never, override
 
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from typing import override
 from ledgermq.broker.delivery.pop.keys.rows import key_of
 from ledgermq.broker.delivery.pop.keys.subscribers import (
     KEPT_CLAIMS,

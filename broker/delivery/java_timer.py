@@ -35,7 +35,7 @@ def read_java_timer(store: Path) -> JavaTimer:
     """Read `config/timercheck`; all zeros without a readable file."""
     try:
         return JavaTimer(*_CHECKPOINT.unpack_from((store / "config/timercheck").read_bytes()))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return NO_JAVA_TIMER
 
 

@@ -3,10 +3,9 @@
 import asyncio
 import logging
 from abc import abstractmethod
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.errors import LedgerMQError, PeerError
-from typing import override
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.leader_task import LeaderTask

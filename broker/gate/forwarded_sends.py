@@ -88,7 +88,7 @@ class ForwardedSends:
                 break
             try:
                 header = _decode(frame[4:body_at])
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 break
             was_forwarded = not FORWARDING_FIELDS.isdisjoint(header.extFields)
             if header.code not in _CODES or header.flag or was_forwarded:

@@ -2,8 +2,8 @@
 
 import struct
 from collections.abc import Callable
-
 from typing import override
+
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
 from ledgermq.broker.key_index.record_keys import ITERATION_BYTES, RecordKeys, read_entry_keys
 from ledgermq.dledger.ids import Standing

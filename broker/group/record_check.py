@@ -2,10 +2,10 @@
 
 import struct
 from collections.abc import Sequence
+from typing import override
 
 from ledgermq.base.checksum import crc32
 from ledgermq.base.errors import PeerError
-from typing import override
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.compiled import twin_in

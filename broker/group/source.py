@@ -1,9 +1,9 @@
 """Reads records from a group's log, where each follows the header of its entry."""
 
 from collections.abc import Callable, Sequence
+from typing import override
 
 from ledgermq.base.errors import PeerError, StorageError
-from typing import override
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit

@@ -2,8 +2,8 @@
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
-
 from typing import override
+
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.registration import Registrar
 from ledgermq.broker.services import BrokerService, Job

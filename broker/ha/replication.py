@@ -1,8 +1,8 @@
 """The replication of a broker without a group: it serves its slaves, or follows its master."""
 
 from collections.abc import Callable
-
 from typing import override
+
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.closing import close_all

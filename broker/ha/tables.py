@@ -17,7 +17,7 @@ Source: SlaveSynchronize of RocketMQ.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.log_once import LogOnce
@@ -59,7 +59,6 @@ log = logging.getLogger(__name__)
 INTERVAL_S: Final = 3.0
 _TIMEOUT_MS = 3000
 _SERVICE_GROUPS: Final = (POP_GROUP, SCHEDULE_GROUP, TRANSACTION_GROUP)
-B = TypeVar("B", bound=Body)
 
 
 class Tables(NamedTuple):
@@ -124,7 +123,9 @@ def changes(own: Metadata, master: Tables, committed: FlatOffsets) -> Iterator[O
         yield OffsetsPut(offsets=nested(moved))
 
 
-async def ask(client: RemotingClient, address: str, code: RequestCode, table: type[B]) -> B:
+async def ask[B: Body](
+    client: RemotingClient, address: str, code: RequestCode, table: type[B]
+) -> B:
     """Ask a broker for a table.
 
     Raises:

@@ -1,10 +1,9 @@
 """The interface to messages that are older than the local log; parcels and archives have them."""
 
 from collections.abc import Collection
-from typing import NoReturn, Protocol
+from typing import NoReturn, Protocol, override
 
 from ledgermq.base.errors import PeerError
-from typing import override
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.remoting.codes import ResponseCode

@@ -89,7 +89,7 @@ def read_batches(
             batch.append(message)
             next_index, end = next_index + 1, here + header.size
             end_pos, term = header.pos + header.size, header.term
-    except (entry.EntryError, RecordError, UnicodeDecodeError):
+    except entry.EntryError, RecordError, UnicodeDecodeError:
         pass
     if not by_queue:
         return None

@@ -5,7 +5,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
 from pathlib import Path
-from typing import TypeVar
 
 from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk
@@ -14,7 +13,6 @@ from ledgermq.dledger.host import finish_in_thread
 from ledgermq.dledger.store.segments import translated_error
 
 _MAX_OPEN_FILES = 256
-T = TypeVar("T")
 
 
 class QueueFiles:
@@ -33,7 +31,7 @@ class QueueFiles:
         self._threads = threads
         self._fds: OrderedDict[Path, int] = OrderedDict()
 
-    async def in_thread(self, function: Callable[..., T], *args: object) -> T:
+    async def in_thread[T](self, function: Callable[..., T], *args: object) -> T:
         """Call a function that may wait for the disk, in a thread."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, function, *args)
 

@@ -10,10 +10,10 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import override
 
 from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.base.latency import CommitTimer
-from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.broker.log.drafts import Drafts
@@ -182,7 +182,7 @@ class StandaloneAppends(Appender, RecordLog):
         self._wait(waiter, last, is_early=False)
         return last
 
-    def _wait(self, waiter: "_Waiter", last: AppendResult, *, is_early: bool) -> None:
+    def _wait(self, waiter: _Waiter, last: AppendResult, *, is_early: bool) -> None:
         """Let an append wait for the fsync, or with `is_early` only for the write."""
         waiter.last = last
         waiter.deadline_ms = self._mono_ms() + self._config.sync_flush_timeout_ms

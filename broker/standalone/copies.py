@@ -15,10 +15,9 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from ledgermq.base.errors import PeerError
-from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten, OutgoingRecord
 from ledgermq.broker.log.drafts import Drafts
@@ -196,7 +195,7 @@ class CopiedAppends(Appender):
         answer.end = self._appends.staged_end
         return last
 
-    def _waits(self, last: OutgoingRecord, on_done: OnDone) -> "_Stored":
+    def _waits(self, last: OutgoingRecord, on_done: OnDone) -> _Stored:
         return _Stored(None if does_not_wait(last.properties) else self._copies, on_done, 1)
 
 

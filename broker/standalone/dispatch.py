@@ -13,9 +13,9 @@ import logging
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
+from typing import override
 
 from ledgermq.base.errors import LedgerMQError, StorageError
-from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched

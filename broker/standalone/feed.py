@@ -4,8 +4,8 @@ import asyncio
 import logging
 from collections.abc import Callable
 from concurrent.futures import Executor
-
 from typing import override
+
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
 from ledgermq.broker.key_index.record_keys import read_record_keys
 from ledgermq.compiled import IS_COMPILED

@@ -4,9 +4,9 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from typing import override
 
 from ledgermq.base import budget
-from typing import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.log.keeper_base import KeeperBase

@@ -56,7 +56,7 @@ class KnownSlaves:
             if (data := read_file(host.disk, self._path)) is None:
                 return
             self._known, self._saved = msgspec.json.decode(data, type=_Known), data
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             self._known.old[_UNKNOWN] = _CONNECTED
         old = self._known.old
         old |= {name: end_pos for name, pos in old.items() if pos == _CONNECTED}

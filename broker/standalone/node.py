@@ -5,11 +5,10 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, override
 
 from ledgermq.base.errors import LedgerMQError, PeerError, StorageError
 from ledgermq.base.log_once import LogOnce
-from typing import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
@@ -43,7 +42,6 @@ from .tables import Tables
 log = logging.getLogger(__name__)
 
 _MAX_OFFSETS_BYTES = 64 << 20
-T = TypeVar("T")
 
 
 class TopicFiles(Protocol):
@@ -301,7 +299,7 @@ class StandaloneNode(BrokerNode):
         if not self.ready:
             raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "this broker stops")
 
-    async def _saved(self, saving: Awaitable[T]) -> T:
+    async def _saved[T](self, saving: Awaitable[T]) -> T:
         """Wait for a save; a failure becomes the answer to the client."""
         try:
             return await saving

@@ -2,8 +2,8 @@
 
 from contextlib import suppress
 from pathlib import Path
-
 from typing import override
+
 from ledgermq.broker.log.reader import Dispatched, RecordSource
 from ledgermq.broker.retention.parcels.catalog import Catalog, LogView
 from ledgermq.dledger.disk import Disk, replace_file

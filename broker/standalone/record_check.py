@@ -2,9 +2,9 @@
 
 import struct
 from collections.abc import Sequence
+from typing import override
 
 from ledgermq.base.checksum import crc32
-from typing import override
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.log.record_checksum import is_damaged
 from ledgermq.broker.queues.consume_queue import Unit

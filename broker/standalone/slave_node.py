@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property
+from typing import override
 
 from ledgermq.base.errors import PeerError
-from typing import override
 from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table

@@ -4,9 +4,9 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from concurrent.futures import Executor
+from typing import override
 
 from ledgermq.base.errors import PeerError
-from typing import override
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.log.record_checksum import is_damaged
@@ -126,7 +126,7 @@ class StandaloneSource(RecordSource):
         try:
             peek = peek_record(record, check_crc=True)
             queue = self._queues.find(peek.topic.decode(), peek.queue_id)
-        except (PeerError, UnicodeDecodeError):
+        except PeerError, UnicodeDecodeError:
             return None
         if queue is None:
             return None

@@ -8,7 +8,7 @@ Upstream's format has no checksum: invalid rows are detected, a changed digit is
 from collections.abc import Callable, Mapping
 from concurrent.futures import Executor
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -33,14 +33,10 @@ from ledgermq.remoting.names import PARCEL_TOPIC
 
 from .user_file import UserFile
 
-Rows = TypeVar("Rows", bound=dict[str, Any])
-Numbers = TypeVar("Numbers", dict[int, int], dict[str, int])
-Row = TypeVar("Row", TopicConfig, SubscriptionGroupConfig)
-T = TypeVar("T")
 # A whole file.
 Tree = dict[str, object]
 # Rows, their version, and fields of newer upstream versions; see `TableFile.more`.
-Content = tuple[Rows, DataVersion, dict[str, dict[str, Any]]]
+type Content[Rows] = tuple[Rows, DataVersion, dict[str, dict[str, Any]]]
 
 # Bytes. A longer file is not rewritten for each new row: see `RowJournal`.
 SHORT_FILE: Final = 50_000
@@ -142,7 +138,7 @@ class Tables:
             data = read_file(self._disk, self._delays_file.path)
             table = config_json.read(data or b"{}").get("offsetTable", {})
             return msgspec.convert(table, dict[int, int], strict=False)
-        except (OSError, BrokenJsonError, msgspec.ValidationError):
+        except OSError, BrokenJsonError, msgspec.ValidationError:
             return {}
 
     # --- reading ------------------------------------------------------------------------------
@@ -205,7 +201,7 @@ class Tables:
             )
         return warnings
 
-    def _read(
+    def _read[Rows: dict[str, Any]](
         self,
         file: TableFile,
         parse: Callable[[bytes, Tree], Content[Rows]],
@@ -335,7 +331,7 @@ class Tables:
         self.deleted = {name: end for name, end in self.deleted.items() if end > pos}
 
 
-def _read_new(journal: RowJournal, version: DataVersion, cls: type[T]) -> tuple[int, list[T]]:
+def _read_new[T](journal: RowJournal, version: DataVersion, cls: type[T]) -> tuple[int, list[T]]:
     """Read the rows that a table of this version lacks, and its number of changes with them.
 
     Raises:
@@ -428,7 +424,9 @@ def _table(data: bytes, tree: Tree, name: str) -> tuple[dict[str, object], DataV
     return table, version
 
 
-def _settings(data: bytes, tree: Tree, name: str, cls: type[Row]) -> Content[dict[str, Row]]:
+def _settings[Row: (TopicConfig, SubscriptionGroupConfig)](
+    data: bytes, tree: Tree, name: str, cls: type[Row]
+) -> Content[dict[str, Row]]:
     """The rows under `name` as `cls`; unknown fields are returned separately."""
     table, version = _table(data, tree, name)
     rows = {key: _row(data, key, row, cls) for key, row in table.items()}
@@ -441,7 +439,9 @@ def _settings(data: bytes, tree: Tree, name: str, cls: type[Row]) -> Content[dic
     return rows, version, {name: more}
 
 
-def _row(data: bytes, name: str, row: object, cls: type[Row]) -> Row:
+def _row[Row: (TopicConfig, SubscriptionGroupConfig)](
+    data: bytes, name: str, row: object, cls: type[Row]
+) -> Row:
     """Convert one row; missing or null fields get their default."""
     if not isinstance(row, dict):
         raise broken_row(data, name, "no settings")
@@ -461,7 +461,9 @@ def _row(data: bytes, name: str, row: object, cls: type[Row]) -> Row:
     return found
 
 
-def _numbers(data: bytes, key: str, row: object, cls: type[Numbers]) -> Numbers:
+def _numbers[Numbers: (dict[int, int], dict[str, int])](
+    data: bytes, key: str, row: object, cls: type[Numbers]
+) -> Numbers:
     """Convert a table of integers."""
     try:
         found = msgspec.convert(row, cls, strict=False)

@@ -46,7 +46,7 @@ class Expiry(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     topics: dict[str, TopicExpiry] = {}
     begin_pos: int = 0
 
-    def copy(self) -> "Expiry":
+    def copy(self) -> Expiry:
         """Return a copy that later changes do not affect."""
         return Expiry(dict(self.topics), self.begin_pos)
 

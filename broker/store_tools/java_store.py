@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES, unpack_unit
@@ -18,7 +18,6 @@ from ledgermq.remoting.bodies.base import Body
 
 from .log_files import LogFiles
 
-B = TypeVar("B", bound=Body)
 # The size in Java's filler units, which precede a queue's first message.
 _NO_SIZE = 0x7FFFFFFF
 # Java writes the other tables only once they have a row.
@@ -80,7 +79,7 @@ class JavaStore:
         if problem := unreadable_parts(self.folder):
             raise CallerError(problem)
 
-    def table(self, name: str, kind: type[B]) -> B:
+    def table[B: Body](self, name: str, kind: type[B]) -> B:
         """Read `config/NAME.json`, or its backup if it is damaged or missing.
 
         Raises:

@@ -10,13 +10,12 @@ import logging
 import secrets
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
-from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.access import initial_users
 from ledgermq.broker.config.fields import BrokerConfig

@@ -1,6 +1,7 @@
 """Operations on the accounts and allow-listed addresses of a server's plain_acl.yml."""
 
 from typing import override
+
 from ledgermq.remoting.bodies.acl import RulesBody
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.acl import (

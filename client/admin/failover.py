@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
@@ -12,8 +11,6 @@ from ledgermq.remoting.command import response
 
 from .session import Unreachable
 
-T = TypeVar("T")
-
 _WAIT_MS = 30_000
 _PAUSE_S = 0.5
 
@@ -22,7 +19,7 @@ class NoLeaderError(AdminError):
     """A broker group is registered without a leader."""
 
 
-async def despite_failover(step: Callable[[], Awaitable[T]]) -> T:
+async def despite_failover[T](step: Callable[[], Awaitable[T]]) -> T:
     """Call `step`, which must look up the leaders itself, until no failover disturbs it.
 
     Raises:

@@ -225,7 +225,7 @@ async def of_topic_deletion(session: Session, topic: str, leaders: Leaders = Non
             yield await _loss(session, group, topic, lost)
 
 
-async def _readers(session: Session, topic: str, leaders: Leaders) -> dict[str, "_Queues"]:
+async def _readers(session: Session, topic: str, leaders: Leaders) -> dict[str, _Queues]:
     """Return the progress of the groups that read a topic, with that in their other topics."""
     found = {}
     # A group has no offset in a retry topic before its first retry.

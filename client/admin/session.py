@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from ipaddress import ip_address
-from typing import Self, TypeVar
+from typing import Self
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import (
@@ -62,8 +62,6 @@ _STATUS_MS = 1000
 # A relay responds within this time even if its name servers do not.
 _DETECTION_S = 2.0
 
-T = TypeVar("T")
-B = TypeVar("B", bound=Body)
 
 Unreachable = (ConnectError, ConnectionLostError, RequestTimeoutError)
 
@@ -298,7 +296,7 @@ class Session:
         """Return the addresses of a broker group; None if it is not registered."""
         return (await self.cluster_info()).broker_addr_table.get(name)
 
-    async def at_leaders(
+    async def at_leaders[T](
         self, operation: Callable[[Self, str], Awaitable[T | None]]
     ) -> dict[str, T]:
         """Run an operation at every present leader; return its results but None, by broker name.
@@ -410,11 +408,13 @@ class Session:
             return f". If it runs, this machine cannot reach its brokerIP1. {RELAY_ADVICE}"
         return ""
 
-    async def read(self, address: str, code: int, kind: type[B], header: Header | None = None) -> B:
+    async def read[B: Body](
+        self, address: str, code: int, kind: type[B], header: Header | None = None
+    ) -> B:
         """Like `call_broker`; return the response's body."""
         return kind.decode((await self.call_broker(address, code, header)).body)
 
-    async def find(
+    async def find[B: Body](
         self, address: str, code: int, kind: type[B], header: Header, *absent: int
     ) -> B | None:
         """Like `read`; return None if the response has one of the codes `absent`."""

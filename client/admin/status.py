@@ -215,7 +215,7 @@ class BrokerStatus:
         """Whether it is a broker of ledgermq."""
         return self.version.startswith("ledgermq")
 
-    def role_under(self, leader: "BrokerStatus") -> str:
+    def role_under(self, leader: BrokerStatus) -> str:
         """Return this node's role, as its leader lists it.
 
         LEARNER means that it has no vote yet, OUTSIDE that it was not added, or was removed.
@@ -231,7 +231,7 @@ def number(table: Mapping[str, str], key: str) -> float | None:
     """Return a value's first number; None if it is missing, or Java's "null" or "NaN"."""
     try:
         value = float(table.get(key, "").split()[0])
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return None
     return value if math.isfinite(value) else None
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -35,8 +35,6 @@ from ledgermq.remoting.headers.base import Header
 from .brokers import runtime_infos
 from .session import Session
 from .status import BrokerStatus
-
-B = TypeVar("B", bound=Body)
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +119,7 @@ def same_rules(one: Sequence[Rule], other: Sequence[Rule]) -> bool:
     return set(map(msgspec.json.encode, one)) == set(map(msgspec.json.encode, other))
 
 
-def _rows(body: bytes, cls: type[B], address: str) -> list[B]:
+def _rows[B: Body](body: bytes, cls: type[B], address: str) -> list[B]:
     try:
         rows = msgspec.json.decode(body or b"[]", type=list[msgspec.Raw])
     except msgspec.DecodeError as e:
@@ -140,28 +138,26 @@ class Change(NamedTuple):
     body: bytes = b""
 
     @classmethod
-    def put_user(
-        cls, name: str, info: UserInfo, *, is_new: bool, is_copy: bool = False
-    ) -> "Change":
+    def put_user(cls, name: str, info: UserInfo, *, is_new: bool, is_copy: bool = False) -> Change:
         """Create a user, or change the values that `info` sets; for `is_copy` see the header."""
         code = RequestCode.AUTH_CREATE_USER if is_new else RequestCode.AUTH_UPDATE_USER
         body = msgspec.structs.replace(info, username=name).encode()
         return cls(code, UserRequest(username=name, lmq_copy=is_copy or None), body)
 
     @classmethod
-    def delete_user(cls, name: str) -> "Change":
+    def delete_user(cls, name: str) -> Change:
         """Delete a user and its rules."""
         return cls(RequestCode.AUTH_DELETE_USER, UserRequest(username=name))
 
     @classmethod
-    def put_rules(cls, name: str, rules: Sequence[Rule], *, is_copy: bool = False) -> "Change":
+    def put_rules(cls, name: str, rules: Sequence[Rule], *, is_copy: bool = False) -> Change:
         """Add rules; each replaces those of the same resource and policy type."""
         acl = acl_of(name, rules)
         header = AclRequest(subject=acl.subject, lmq_copy=is_copy or None)
         return cls(RequestCode.AUTH_CREATE_ACL, header, acl.encode())
 
     @classmethod
-    def delete_rules(cls, name: str, resource: str | None, policy_type: str | None) -> "Change":
+    def delete_rules(cls, name: str, resource: str | None, policy_type: str | None) -> Change:
         """Delete the rules for a resource; None: all rules."""
         header = AclRequest(subject=subject_of(name), resource=resource, policy_type=policy_type)
         return cls(RequestCode.AUTH_DELETE_ACL, header)

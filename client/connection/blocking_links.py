@@ -215,7 +215,7 @@ class BlockingLinks:
         self._paused_until_ms = mono_ms() + _PAUSE_MS
 
     @coroutine
-    def continue_in_loop(self) -> Generator[None, None, None]:
+    def continue_in_loop(self) -> Generator[None]:
         """Suspend the coroutine that the borrowing thread runs; the event loop runs the rest."""
         self._sends = 0
         yield

@@ -81,7 +81,7 @@ class SharedConnections:
         # One for each request under way: `close` ends them even if the connections stay open.
         self._calls: set[asyncio.Timeout] = set()
 
-    def _join(self) -> "_Pool":
+    def _join(self) -> _Pool:
         if self._pool is None:
             self.groups = self._groups() if self._groups else ()
             known = _known.pools if self._groups else ()

@@ -3,11 +3,9 @@
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ledgermq.client.errors import ClientClosed
-
-T = TypeVar("T")
 
 # The longest wait of a thread that may be the main one. A signal does not interrupt a wait if it
 # arrives just before it, or at another thread; Python then runs its handler only after the wait.
@@ -38,7 +36,7 @@ class OneSignal:
             pass
 
 
-class ThreadCall(Generic[T]):
+class ThreadCall[T]:
     """A task that another thread waits for.
 
     A `concurrent.futures.Future` does not do: Ctrl-C can interrupt the waiting thread while it

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Collection, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ledgermq.base.errors import ConnectError
 from ledgermq.base.net.tls.contexts import ClientTls
@@ -18,8 +18,6 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from .blocking_links import BlockingLinks
 from .shared_connections import Group, SharedConnections, Watched
 from .thread_call import ThreadCall
-
-T = TypeVar("T")
 
 # On close, the time to write out one-way messages that are still buffered.
 _FLUSH_MS = 1000
@@ -167,7 +165,7 @@ class Transport:
         """
         await self._client_for(address).oneway(address, command)
 
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T] | T:
+    def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T] | T:
         """Return the work to await; in a thread without an event loop do it and return its result.
 
         Raises:

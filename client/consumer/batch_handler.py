@@ -1,7 +1,6 @@
 """A handler that gets several messages in one call."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from ledgermq.client.arguments import Seconds, pause_s
 from ledgermq.client.errors import InvalidArgument, WrongType
@@ -12,10 +11,8 @@ from .handler import check_handler
 MAX_SIZE = 10_000
 MAX_WAIT_S = 3600
 
-M = TypeVar("M", bound=MessageExt)
 
-
-class BatchHandler(Generic[M]):
+class BatchHandler[M: MessageExt]:
     """Makes `run` and `serve` of any consumer call a function with lists of messages.
 
     Example:

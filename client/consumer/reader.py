@@ -1,10 +1,9 @@
 """Reads any queue from any offset, without a consumer group."""
 
 from abc import ABC, abstractmethod
-from typing import Self
+from typing import Self, override
 
 from ledgermq.base.clock import wall_ms
-from typing import override
 from ledgermq.client.arguments import Seconds, to_ms
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls

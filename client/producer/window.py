@@ -3,9 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar, cast
-
-T = TypeVar("T")
+from typing import cast
 
 MAX_IN_FLIGHT = 1024
 # Below the connection's write limit; above that, the connection would stop reading replies.
@@ -87,7 +85,7 @@ class Room(InFlight):
                 turn.set_result(None)
 
 
-class Window(InFlight, Generic[T]):
+class Window[T](InFlight):
     """A bounded window of requests.
 
     Args:

@@ -55,7 +55,7 @@ class TopicRoute:
     @classmethod
     def from_data(
         cls, topic: str, data: TopicRouteData, *, provisional_queues: int = 0
-    ) -> "TopicRoute":
+    ) -> TopicRoute:
         """Build the route from a name server's reply.
 
         Args:
@@ -88,7 +88,7 @@ class TopicRoute:
             topic, brokers, tuple(write), tuple(read), provisional=provisional, absent=absent
         )
 
-    def with_nodes(self, nodes: Mapping[str, Mapping[int, str]]) -> "TopicRoute":
+    def with_nodes(self, nodes: Mapping[str, Mapping[int, str]]) -> TopicRoute:
         """Return a copy in which some broker groups have other addresses."""
         route = copy(self)
         route.brokers = {**self.brokers, **nodes}
@@ -137,7 +137,7 @@ class TopicRoute:
             if broker_id == LEADER_ID or not masters_only
         }
 
-    def same_as(self, other: "TopicRoute | None") -> bool:
+    def same_as(self, other: TopicRoute | None) -> bool:
         """Return True if brokers and queues are the same."""
         return (
             other is not None

@@ -5,7 +5,6 @@ import math
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
@@ -25,8 +24,6 @@ from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
 
 from .nameservers import LiteTopicDown, NameServers
 from .route_table import TopicRoute
-
-T = TypeVar("T")
 
 # Queues per broker of an automatically created topic, unless the default topic has fewer.
 DEFAULT_TOPIC_QUEUES = 4
@@ -211,7 +208,7 @@ class Routes:
 
     def _start_fetch(
         self, topic: str, timeout_ms: int, *, create: bool, rotate: bool
-    ) -> "asyncio.Task[TopicRoute]":
+    ) -> asyncio.Task[TopicRoute]:
         if self._closed:
             raise _closed()
         key = (topic, create)
@@ -403,7 +400,7 @@ class Routes:
         self._on_leader(master, {former, *nodes.values()} - {master})
 
 
-async def _await_shared(task: "asyncio.Task[T]") -> T:
+async def _await_shared[T](task: asyncio.Task[T]) -> T:
     """Await a shared task; cancelling the caller does not cancel the task.
 
     Raises:

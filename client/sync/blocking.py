@@ -7,19 +7,13 @@ from types import TracebackType
 from typing import (
     Any,
     Concatenate,
-    Generic,
-    ParamSpec,
     Protocol,
     Self,
-    TypeVar,
 )
 
 from ledgermq.client.errors import ClientClosed
 
 from .loop_thread import LoopThread
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Client(Protocol):
@@ -34,15 +28,10 @@ class _Client(Protocol):
     ) -> None: ...
 
 
-C = TypeVar("C", bound=_Client)
-# Covariant, so that a blocking client has the methods of its asyncio client's base classes.
-C_co = TypeVar("C_co", bound=_Client, covariant=True)
-
-
-class BlockingClient(Generic[C_co]):
+class BlockingClient[Client: _Client]:
     """An asyncio client and the thread of its event loop."""
 
-    def __init__(self, client: C_co, name: str) -> None:
+    def __init__(self, client: Client, name: str) -> None:
         self._client = client
         self._name = name
         self._thread: LoopThread | None = None
@@ -97,7 +86,7 @@ class BlockingClient(Generic[C_co]):
         """Return whether the client still needs its event loop; it then calls `_exit` again."""
         return False
 
-    def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def _call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         return self._started_thread().call(work)
 
     def _started_thread(self) -> LoopThread:
@@ -108,7 +97,7 @@ class BlockingClient(Generic[C_co]):
         return self._thread
 
 
-def blocking(
+def blocking[C: _Client, **P, T](
     method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingClient[C], P], T]:
     """Return a blocking version of a coroutine method: same arguments, result and errors."""
@@ -119,7 +108,7 @@ def blocking(
     return functools.update_wrapper(call, method)
 
 
-def plain(
+def plain[C: _Client, **P, T](
     method: Callable[Concatenate[C, P], T],
 ) -> Callable[Concatenate[BlockingClient[C], P], T]:
     """Return a twin of a method that is no coroutine; it runs in the thread of the event loop."""
@@ -133,7 +122,7 @@ def plain(
     return functools.update_wrapper(call, method)
 
 
-def blocking_block(
+def blocking_block[C: _Client, **P, T](
     method: Callable[Concatenate[C, P], AbstractAsyncContextManager[T]],
 ) -> Callable[Concatenate[Any, P], AbstractContextManager[T]]:
     """Return a method for `with` instead of one for `async with`."""
@@ -145,7 +134,7 @@ def blocking_block(
     return functools.update_wrapper(begin, method)
 
 
-def constructor_of(
+def constructor_of[**P, C: _Client](
     kind: Callable[P, C],
 ) -> Callable[[Callable[[Any, C], None]], Callable[Concatenate[Any, P], None]]:
     """Give a constructor the arguments of the asyncio class `kind`, from which it gets a client."""

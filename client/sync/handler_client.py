@@ -4,9 +4,8 @@ import functools
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
-
 from typing import override
+
 from ledgermq.client.consumer import push_consumer, simple_consumer
 from ledgermq.client.consumer.handlers.stop_signals import StopRequest, run_until, stop_on_signal
 from ledgermq.client.errors import ClientClosed
@@ -16,10 +15,8 @@ from .handler_threads import HandlerThreads, check_blocking_handler
 from .message import MessageExt
 from .message_loop import Handoff
 
-C = TypeVar("C", bound=push_consumer.Consumer | simple_consumer.SimpleConsumer)
 
-
-class HandlerClient(BlockingClient[C]):
+class HandlerClient[C: push_consumer.Consumer | simple_consumer.SimpleConsumer](BlockingClient[C]):
     """A blocking consumer that can call a handler in threads."""
 
     def __init__(self, client: C, name: str) -> None:

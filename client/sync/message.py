@@ -1,13 +1,12 @@
 """The type of the messages of blocking consumers."""
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ParamSpec
+from typing import TYPE_CHECKING, Any
 
 from ledgermq.remoting.message import MessageExt as AsyncMessageExt
 
 __all__ = ["MessageExt", "with_blocking_messages"]
 
-P = ParamSpec("P")
 
 if TYPE_CHECKING:
     from typing import override
@@ -25,7 +24,7 @@ else:
     MessageExt = AsyncMessageExt
 
 
-def with_blocking_messages(
+def with_blocking_messages[**P](
     method: Callable[P, Coroutine[Any, Any, list[AsyncMessageExt]]],
 ) -> Callable[P, Coroutine[Any, Any, list[Any]]]:
     """Let type checkers accept a method's messages as `sync.MessageExt`.

@@ -35,7 +35,7 @@ class RaftState:
     def __init__(
         self,
         config: RaftConfig,
-        rng: "Random",
+        rng: Random,
         now_ms: int,
         *,
         term: int,
@@ -287,7 +287,7 @@ class RaftState:
         """Whether a slow leader has moved lately, and may only have been overloaded."""
         return any(self.now_ms < end_ms for end_ms in self.rests.values())
 
-    def suspicion_of(self, member: NodeId) -> "Suspicion | None":
+    def suspicion_of(self, member: NodeId) -> Suspicion | None:
         """Return the evidence against a member; None also if it may only be reported."""
         return self.suspicions.get(member) if self.config.moves_slow_leader else None
 

@@ -1,15 +1,11 @@
 """The frames with which members measure and compare their delays. No I/O."""
 
-from typing import TypeVar
-
 import msgspec
 
 from ledgermq.base.errors import FrameError
 from ledgermq.dledger.raft.comparison import Vitals
 
 from .codec import Frame, Kind, encode
-
-T = TypeVar("T")
 
 # Only a node that announces this word gets these frames; a library's node does not.
 PROBES_WORD = "vitals"
@@ -33,7 +29,7 @@ def encode_vitals(vitals: Vitals) -> bytes:
     return encode(Kind.VITALS, (msgspec.to_builtins(vitals),))
 
 
-def value_of(frame: Frame, wanted: type[T]) -> T:
+def value_of[T](frame: Frame, wanted: type[T]) -> T:
     """Return the number or the vitals in a frame.
 
     Raises:

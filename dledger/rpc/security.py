@@ -117,7 +117,7 @@ class Greeting:
         self._nonce = secrets.token_hex(_NONCE_BYTES)
 
     @classmethod
-    def of(cls, secret: SharedSecret, hello: Hello) -> "Greeting":
+    def of(cls, secret: SharedSecret, hello: Hello) -> Greeting:
         """Begin an exchange with the connecting node's HELLO, to which this adds a nonce."""
         return cls(secret, with_nonce(hello, secrets.token_hex(_NONCE_BYTES)))
 

@@ -50,7 +50,7 @@ class Stranded:
     @classmethod
     def of(
         cls, first: entry.EntryHeader, data: Segments, index: EntryIndex, mark: Mark
-    ) -> "Stranded":
+    ) -> Stranded:
         """Return the entries from `first` on; those behind the mark count too."""
         unit = index.stored(mark.index) if mark.index > first.log_index else None
         last, term, pos = max(mark.index, first.log_index), (unit or first).term, mark.pos

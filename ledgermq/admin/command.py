@@ -94,7 +94,7 @@ class CommonOptions:
         if not self.as_json:
             print_line(*lines)
 
-    async def preview(self, *changes: "Effects") -> None:
+    async def preview(self, *changes: Effects) -> None:
         """Say on stderr what changes are about to do, each effect once; then ask the question."""
         from ledgermq.client.admin.previews import preview  # noqa: PLC0415 (few commands need it)
 
@@ -104,7 +104,7 @@ class CommonOptions:
         if self.question:
             ask(self.question)
 
-    def admin(self) -> "Admin":
+    def admin(self) -> Admin:
         """Return the client's `Admin` with the given name servers."""
         from ledgermq.client.admin.admin import Admin  # noqa: PLC0415 (most commands do not need it)
 

@@ -1,11 +1,9 @@
 """The type of every duration that a command of our own takes."""
 
 import re
-from typing import Final
+from typing import Final, override
 
 import click
-
-from typing import override
 
 _PER_SECOND: Final = {"ms": 1000, "s": 1}
 _DURATION: Final = re.compile(r"(\d{1,9}\.?\d{0,9}|\.\d{1,9})(ms|s)?", re.ASCII)

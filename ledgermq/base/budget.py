@@ -9,11 +9,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum, auto
 from time import perf_counter
-from typing import TypeVar
 
 from .clock import mono_ms
-
-T = TypeVar("T")
 
 _ITERATION_MS = 4
 # Long jobs get a slice of each iteration: this share of the time that other work has taken since
@@ -177,7 +174,7 @@ async def pause() -> None:
     await current().pause()
 
 
-async def gather(items: Iterable[T]) -> list[T]:
+async def gather[T](items: Iterable[T]) -> list[T]:
     """List items that take time to make, with a `pause` after each."""
     made, budget = [], current()
     for item in items:
@@ -191,7 +188,7 @@ async def join(parts: Iterable[bytes]) -> bytes:
     return b"".join(await gather(parts))
 
 
-def sweep(items: Sequence[T], visit: Callable[[T], object], at: int = 0) -> None:
+def sweep[T](items: Sequence[T], visit: Callable[[T], object], at: int = 0) -> None:
     """A long job without a task: visit some items now, and the others in later iterations."""
     try:
         while at < len(items):

@@ -1,13 +1,9 @@
 """A table that keeps only its newest entries."""
 
 from collections import OrderedDict
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class LastEntries(OrderedDict[K, V]):
+class LastEntries[K, V](OrderedDict[K, V]):
     """Has at most `limit` entries, if all are added with `put`."""
 
     def __init__(self, limit: int) -> None:

@@ -3,13 +3,10 @@
 import asyncio
 from collections.abc import Coroutine, Hashable
 from functools import partial
-from typing import Any, Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
+from typing import Any
 
 
-class SharedTasks(Generic[K, T]):
+class SharedTasks[K: Hashable, T]:
     """At most one running task for each key; `len` is their number.
 
     A finished task is never handed out, although its done callback runs one loop iteration later.

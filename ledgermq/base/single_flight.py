@@ -2,12 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class SingleFlight(Generic[T]):
+class SingleFlight[T]:
     """Runs the work once at a time; callers that arrive before a run starts share its result."""
 
     def __init__(self, work: Callable[[], Awaitable[T]]) -> None:

@@ -8,16 +8,14 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 MAX_THREADS: Final = 64
 _NAME: Final = "ledgermq network call"
 _POLL_S: Final = 0.02
 
 
-def start_thread(name: str, work: Callable[[], T]) -> Future[T]:
+def start_thread[T](name: str, work: Callable[[], T]) -> Future[T]:
     """Run `work` in a new daemon thread.
 
     Raises:
@@ -39,7 +37,7 @@ def start_thread(name: str, work: Callable[[], T]) -> Future[T]:
     return result
 
 
-async def in_own_thread(work: Callable[[], T], timeout_s: float) -> T:
+async def in_own_thread[T](work: Callable[[], T], timeout_s: float) -> T:
     """Return the result of `work`; it waits for its start while `MAX_THREADS` other calls run.
 
     Raises:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -38,10 +38,8 @@ _PAUSE_S: Final = 0.2
 _FINAL: Final = frozenset({ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER})
 _UNKNOWN_ATTRIBUTE: Final = frozenset({ResponseCode.INVALID_PARAMETER, ResponseCode.SYSTEM_ERROR})
 
-T = TypeVar("T")
 
-
-async def until_done(work: Callable[[], Awaitable[T]]) -> T:
+async def until_done[T](work: Callable[[], Awaitable[T]]) -> T:
     """Retry what a failover may interrupt, for up to `SEND_S`."""
     end_s = time.monotonic() + SEND_S
     while True:

@@ -7,14 +7,12 @@ A queue is a topic with a consumer group of the same name, which its consumers s
 
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, override
 
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils.functional import LRUCache
 from kombu.utils.uuid import uuid
-
-from typing import override
 
 from .inbox import Inbox
 from .link import Link
@@ -23,8 +21,6 @@ from .priorities import declared_levels
 from .target import Options
 
 _MAX_ENDED: Final = 100
-
-T = TypeVar("T")
 
 
 class Owner(Protocol):
@@ -70,7 +66,9 @@ class DeclaringChannel(virtual.Channel):
         for queue in self._active_queues:
             self._listen(queue)
 
-    def _call(self, work: Callable[[], Coroutine[Any, Any, T]], timeout: float | None = None) -> T:
+    def _call[T](
+        self, work: Callable[[], Coroutine[Any, Any, T]], timeout: float | None = None
+    ) -> T:
         """Run a publisher's request in the event loop, within the option `send_timeout`."""
         return self._link.call(work, timeout or self._transport.options.send_timeout_s)
 

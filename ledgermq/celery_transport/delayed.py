@@ -27,7 +27,7 @@ class DelayedTasks:
         self._reader = reader
         self._session = session
 
-    async def find(self, topic: str) -> AsyncGenerator[list[RecallHandle], None]:
+    async def find(self, topic: str) -> AsyncGenerator[list[RecallHandle]]:
         """Yield the tasks of a topic that are not recalled, in batches that are not empty."""
         known = {m.msg_id async for batch in self._read(RECALL_TOPIC, topic) for m in batch}
         async for batch in self._read(WHEEL_TOPIC, topic):

@@ -7,9 +7,8 @@ it acknowledges and renews tasks, which brokers would otherwise redeliver to ano
 import sys
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
-from typing import override
 from ledgermq.client.connection.thread_call import Signal
 from ledgermq.client.sync.loop_thread import LoopThread
 

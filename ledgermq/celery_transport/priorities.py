@@ -27,5 +27,5 @@ def task_priority(payload: Mapping[str, Any]) -> int:
     """Return a task's priority; as in Kombu's other transports, a value that is no number is 0."""
     try:
         return min(max(int(payload["properties"].get("priority")), 0), _MAX_PRIORITY)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0

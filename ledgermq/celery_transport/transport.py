@@ -4,12 +4,11 @@ import os
 import socket
 import time
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, override
 
 from kombu.transport import virtual
 
 from ledgermq import __version__
-from typing import override
 from ledgermq.client import errors
 
 from .channel import Channel as OwnChannel

@@ -3,9 +3,10 @@
 Actions ask the whole cluster: what they change must change everywhere.
 """
 
+from typing import override
+
 from msgspec import structs
 
-from typing import override
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
@@ -11,8 +11,6 @@ from .drill import Drill
 from .texts import Translate
 from .view import Field, Page, Pager, Search, url
 from .watch import Watch
-
-T = TypeVar("T")
 
 ROWS = 50
 
@@ -58,7 +56,7 @@ class Ask:
             return count
         return f"≥ {count:,}" if count else self.t("state_unknown")
 
-    def page_of(self, path: str, found: Sequence[T]) -> tuple[Sequence[T], Pager]:
+    def page_of[T](self, path: str, found: Sequence[T]) -> tuple[Sequence[T], Pager]:
         """Return the part of a list that the query's `page` shows, and the links to the others."""
         last = max(1, -(-len(found) // ROWS))
         page = min(max(self.number("page", 1), 1), last)
@@ -71,7 +69,7 @@ class Ask:
 
         return shown, Pager(self._rows(begin, shown, found), to(page - 1), to(page + 1))
 
-    def first_of(self, found: Sequence[T], count: int) -> tuple[Sequence[T], list[Pager]]:
+    def first_of[T](self, found: Sequence[T], count: int) -> tuple[Sequence[T], list[Pager]]:
         """Return the first `count` rows, and if there are more, a line that says how many."""
         shown = found[:count]
         return shown, [Pager(self._rows(0, shown, found))] if len(found) > count else []
@@ -90,7 +88,7 @@ class Ask:
         """Whether a name contains what the user searches."""
         return bool(self.matching([text]))
 
-    def matching(self, items: Iterable[T], text_of: Callable[[T], str] = str) -> list[T]:
+    def matching[T](self, items: Iterable[T], text_of: Callable[[T], str] = str) -> list[T]:
         """Return the items whose text contains what the user searches."""
         searched = self.value("q").lower()
         return [x for x in items if searched in text_of(x).lower()] if searched else list(items)

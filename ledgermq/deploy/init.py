@@ -192,7 +192,7 @@ def _with_options(
     return plan if allows_plain is None else replace(plan, allows_plain=allows_plain)
 
 
-def _authority(folder: Path, *, is_new: bool) -> "Authority":
+def _authority(folder: Path, *, is_new: bool) -> Authority:
     try:
         from .certificates import Authority  # noqa: PLC0415 (slow, and an extra on some CPUs)
     except ImportError as e:
@@ -210,7 +210,7 @@ def _authority(folder: Path, *, is_new: bool) -> "Authority":
         ) from e
 
 
-def _write(folder: Path, plan: Plan, before: Plan | None, authority: "Authority") -> list[str]:
+def _write(folder: Path, plan: Plan, before: Plan | None, authority: Authority) -> list[str]:
     """Write the folder; return the profiles with new addresses.
 
     The plan comes last, so the repetition of a failed command does and prints the same.
@@ -233,7 +233,7 @@ def _write(folder: Path, plan: Plan, before: Plan | None, authority: "Authority"
     return profiles
 
 
-def _write_bundles(folder: Path, plan: Plan, authority: "Authority") -> None:
+def _write_bundles(folder: Path, plan: Plan, authority: Authority) -> None:
     if not (folder / _CA_KEY_FILE).exists():
         write_durably(folder / _CA_KEY_FILE, authority.private_pem)
     if not (folder / CA_FILE).exists():

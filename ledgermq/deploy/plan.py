@@ -110,7 +110,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         hosts = (machine.host, self.name, *shared, "localhost", "127.0.0.1", "::1")
         return list(dict.fromkeys(filter(None, hosts)))
 
-    def with_hosts(self, hosts: Sequence[str]) -> "Plan":
+    def with_hosts(self, hosts: Sequence[str]) -> Plan:
         """Return the plan with these hosts; new ones come last.
 
         Raises:

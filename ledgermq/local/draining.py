@@ -4,10 +4,9 @@ import asyncio
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.errors import LedgerMQError, PeerError
-from typing import override
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.consumer.handlers.retry_rules import summary
 from ledgermq.client.consumer.push_consumer import Consumer

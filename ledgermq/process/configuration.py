@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from difflib import get_close_matches
 from functools import cached_property
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, override
 
 from ledgermq.base.config import values as v
 from ledgermq.base.config.keys import fields_of, key, keys_of
@@ -15,7 +15,6 @@ from ledgermq.base.config.properties import DEFAULT, with_source
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.own_machine import OwnMachine, Refusal, refuses_none
 from ledgermq.base.net.tls import settings as tls_settings
-from typing import override
 
 from .restrictions import RESTRICTIONS
 

@@ -174,7 +174,7 @@ def tune_malloc() -> bool:
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (OSError, AttributeError, TypeError):
+    except OSError, AttributeError, TypeError:
         return False
     settings = [
         (_M_ARENA_MAX, 1),

@@ -9,7 +9,7 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, override
 
 from ledgermq import __version__
 from ledgermq.base.errors import LedgerMQError
@@ -17,12 +17,11 @@ from ledgermq.base.net.addresses import is_loopback
 from ledgermq.base.net.listening import wait_for_closing_ports
 from ledgermq.base.net.open_files import raise_file_limit
 from ledgermq.base.net.own_machine import HOW_TO_OPEN
-from typing import override
 from ledgermq.remoting.acl.access import Access
 
 from . import loaded, refused_start
 from .collector import Collector
-from .configuration import OnePortConfig
+from .configuration import OnePortConfig, ServerConfig
 from .daemon import (
     DaemonParser,
     Reporter,
@@ -33,14 +32,14 @@ from .daemon import (
 )
 from .event_loop import new_event_loop
 from .metrics import open_to_all
-from .reading import NOT_SET, C, Reading
+from .reading import NOT_SET, Reading
 from .steps import StepWatch
 
 # After each system call, the loop waits up to this long for a thread that runs Python code.
 _SWITCH_INTERVAL_S = 0.0002
 
 
-class Program(ABC, Generic[C]):
+class Program[C: ServerConfig](ABC):
     """The command of a server.
 
     Args:
@@ -151,10 +150,7 @@ class Server(Protocol):
     async def stop(self) -> None: ...  # noqa: D102
 
 
-P = TypeVar("P", bound=OnePortConfig)
-
-
-class OnePortProgram(Program[P]):
+class OnePortProgram[P: OnePortConfig](Program[P]):
     """The command of a name server or a gRPC endpoint."""
 
     @override

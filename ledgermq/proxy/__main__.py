@@ -4,8 +4,8 @@ import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
-
 from typing import override
+
 from ledgermq.process.daemon import tune_malloc
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.config import values as v
 from ledgermq.base.config.keys import key, keys_of
@@ -21,7 +21,6 @@ from ledgermq.base.net.addresses import (
     split_name_servers,
     without_brackets,
 )
-from typing import override
 from ledgermq.process.configuration import OnePortConfig
 from ledgermq.process.reading import ConfigReader, Reading
 from ledgermq.process.user_keys import OPTIONAL_READERS, UserKeys

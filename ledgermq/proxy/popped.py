@@ -123,7 +123,7 @@ class Popped(Struct):
             starts = start_offsets(pop)
             if pop.order_count_info and any(delivery_counts(pop).values()):
                 return None
-        except (PeerError, ValueError):
+        except PeerError, ValueError:
             return None
         return encode_usual(self.reply.body, pop, starts, self.header, self.broker_name, wanted)
 

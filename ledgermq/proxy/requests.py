@@ -3,7 +3,7 @@
 from collections.abc import Sequence, Sized
 from functools import lru_cache
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError, Message
 from msgspec import Struct
@@ -17,8 +17,6 @@ from .config import ProxyConfig
 from .names import MAX_CACHED_NAMES
 from .schema import pb, to_ms
 from .status import Code, Rejection
-
-Request = TypeVar("Request", bound=Message)
 
 # Limits requests that carry no message body: parsed, a request can be 30 times as large.
 _MAX_REQUEST_BYTES: Final = 1 << 20
@@ -34,7 +32,7 @@ _SQL_FILTER: Final = 2
 _ATTEMPT_ID, _UUID_CHARS = b"\x42\x24", 36
 
 
-def parse(kind: type[Request], data: bytes) -> Request:
+def parse[Request: Message](kind: type[Request], data: bytes) -> Request:
     """Parse a client's request.
 
     Raises:

@@ -4,12 +4,11 @@ import asyncio
 import socket
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.net.addresses import join_address
 from ledgermq.base.net.tls.contexts import ServerTls
 from ledgermq.base.net.tls.gate import Gate
-from typing import override
 
 from .acl.white_addresses import WhiteAddresses
 from .proxy_header import MAX_BYTES, ProxyHeader, parse_header

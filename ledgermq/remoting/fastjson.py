@@ -57,7 +57,7 @@ def loads(data: bytes | str) -> object:
     text = _text(data)
     try:
         root = cast(object, msgspec.json.decode(text))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         # Either the dialect or invalid; then this parser reports the position.
         root = _Parser(text).document()
     if '"$ref"' in text:

@@ -5,7 +5,7 @@ client receive messages again. Received values may be strings, numbers, booleans
 need not be UTF-8. Source: docs/internals/upstream/client-quirks.md §1 and §2.
 """
 
-from typing import Annotated, NoReturn, TypeVar
+from typing import Annotated, NoReturn
 
 import msgspec
 
@@ -37,7 +37,6 @@ class _Header(msgspec.Struct):
     extFields: msgspec.Raw = msgspec.Raw()
 
 
-_T = TypeVar("_T")
 _header = msgspec.json.Decoder(_Header, strict=False)
 _texts = msgspec.json.Decoder(dict[str, str])
 _values = msgspec.json.Decoder(dict[str, str | int | float | bool | None] | None)
@@ -123,7 +122,7 @@ def decode_ext(raw: bytes) -> dict[str, str]:
     return {k: v if isinstance(v, str) else _text(v) for k, v in values.items() if v is not None}
 
 
-def _read(decoder: msgspec.json.Decoder[_T], data: bytes) -> _T:
+def _read[T](decoder: msgspec.json.Decoder[T], data: bytes) -> T:
     """Decode JSON, or the dialect that Java accepts."""
     try:
         return decoder.decode(data)

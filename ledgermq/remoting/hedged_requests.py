@@ -17,7 +17,7 @@ async def ask_in_turn(
     addresses: Iterable[str],
     ask: Callable[[str], Coroutine[Any, Any, RemotingCommand]],
     patience_s: float = PATIENCE_S,
-) -> AsyncGenerator[tuple[str, RemotingCommand | LedgerMQError], None]:
+) -> AsyncGenerator[tuple[str, RemotingCommand | LedgerMQError]]:
     """Yield the addresses with their answers or errors, as they come.
 
     The next server is asked when the caller wants a further answer, or when the earlier servers

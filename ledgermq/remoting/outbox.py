@@ -11,7 +11,7 @@ _MAX_QUEUED_BYTES = 64 << 10
 
 # The outboxes that have sent frames in this iteration of their event loop. One callback flushes all
 # of them: a callback for each connection would cost more than the frames.
-_in_iteration: "dict[asyncio.AbstractEventLoop, list[Outbox]]" = {}
+_in_iteration: dict[asyncio.AbstractEventLoop, list[Outbox]] = {}
 
 
 def _end_iteration(loop: asyncio.AbstractEventLoop) -> None:

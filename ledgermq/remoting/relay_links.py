@@ -5,12 +5,11 @@ from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.budget import Budget
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
-from typing import override
 from ledgermq.base.shared_tasks import SharedTasks
 from ledgermq.remoting.client import open_connection
 from ledgermq.remoting.codes import RequestCode, ResponseCode

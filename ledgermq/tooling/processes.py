@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import psutil
 
@@ -19,7 +19,6 @@ from ledgermq.tooling.errors import CommandError
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 # A folder with an entry for each pid that `pids_of` may find. Tests hide all others with it.
 PROC = os.environ.get("LEDGERMQ_PROC")
@@ -33,11 +32,11 @@ _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _children: dict[int, subprocess.Popen[bytes]] = {}
 
 
-def _ask(pid: int, question: Callable[[psutil.Process], T], otherwise: T) -> T:
+def _ask[T](pid: int, question: Callable[[psutil.Process], T], otherwise: T) -> T:
     """Return `otherwise` if the process has ended, or the system refuses the answer."""
     try:
         return question(psutil.Process(pid))
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return otherwise
 
 
@@ -183,7 +182,7 @@ def read_pid(pid_file: Path) -> int | None:
     """Return the pid in a file; None if there is no file or no number in it."""
     try:
         text = pid_file.read_text().strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return None
     return int(text) if text.isascii() and text.isdecimal() else None
 

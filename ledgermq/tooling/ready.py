@@ -155,7 +155,7 @@ def _name_server_trouble(address: str, connect: Connect, *, alive: bool) -> str:
             if alive:
                 return ""
             is_closed = server.ask(request(RequestCode.GET_NAMESRV_CONFIG)).field(IS_CLOSED)
-        except (OSError, LedgerMQError):
+        except OSError, LedgerMQError:
             return "does not answer"
     # Otherwise a rolling upgrade without the systemd units would close all name servers in turn.
     if is_closed and not _has_only_local_brokers():
@@ -250,5 +250,5 @@ def _figures(address: str, connect: Connect) -> Mapping[str, str] | None:
             return server.status()
         except PeerError:
             raise
-        except (OSError, LedgerMQError):
+        except OSError, LedgerMQError:
             return None

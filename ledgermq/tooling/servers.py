@@ -58,7 +58,7 @@ class Server:
         with self._one_question:
             try:
                 return self._ask(command)
-            except (OSError, LedgerMQError):
+            except OSError, LedgerMQError:
                 self.close()
                 raise
 
@@ -115,7 +115,7 @@ class NameServer(Server):
         try:
             reply = self.ask(request(RequestCode.GET_BROKER_CLUSTER_INFO))
             table = ClusterInfo.decode(reply.body).broker_addr_table
-        except (OSError, LedgerMQError):
+        except OSError, LedgerMQError:
             return None
         return {group: data.broker_addrs for group, data in table.items()}
 
@@ -123,7 +123,7 @@ class NameServer(Server):
         """Return its open port for web consoles; 0 if it has none, or without an answer."""
         try:
             keys = self.ask(request(RequestCode.GET_NAMESRV_CONFIG)).body
-        except (OSError, LedgerMQError):
+        except OSError, LedgerMQError:
             return 0
         found = re.search(rb"^toolsListenPort=(\d+)$", keys, re.MULTILINE)
         return int(found[1]) if found else 0

@@ -2,13 +2,11 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-_Found = TypeVar("_Found")
 _PAUSE_S = 0.02
 
 
-def wait_for(look: Callable[[], _Found | None], timeout_s: float) -> _Found | None:
+def wait_for[Found](look: Callable[[], Found | None], timeout_s: float) -> Found | None:
     """Return the first value of `look` that is not None; None after the timeout."""
     end = time.monotonic() + timeout_s
     while (found := look()) is None and time.monotonic() < end:

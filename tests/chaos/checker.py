@@ -7,14 +7,11 @@ from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import pairwise
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ledgermq.local.chaos.auditing.calls import key_order_in_log, own_record, stored_once
 
 from .history import Delayed, History, KeyedHistory, MaxSeen, Outcome, Queue, Send, Transaction
-
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 MS = 1_000_000
 # A consumer that commits all the time has a longer pause only after a failure.
@@ -71,7 +68,9 @@ def check_keyed(history: KeyedHistory) -> list[Violation]:
     return _violations({rule.__name__: rule for rule in rules}, history)
 
 
-def _violations(rules: Mapping[str, Callable[[T], Iterator[str]]], history: T) -> list[Violation]:
+def _violations[T](
+    rules: Mapping[str, Callable[[T], Iterator[str]]], history: T
+) -> list[Violation]:
     return [
         Violation(name, text)
         for name, rule in rules.items()
@@ -355,7 +354,7 @@ class Known(NamedTuple):
     least: int
 
 
-class Asked(NamedTuple, Generic[T]):
+class Asked[T](NamedTuple):
     """A number in an answer, with the time of the request."""
 
     begun_ns: int
@@ -363,7 +362,7 @@ class Asked(NamedTuple, Generic[T]):
     answer: T
 
 
-def _below(
+def _below[K: Hashable, T](
     asked: Mapping[K, list[Asked[T]]], known: Mapping[K, list[Known]]
 ) -> Iterator[tuple[T, int]]:
     """Yield answers below the lower bound known before their request, with that bound."""

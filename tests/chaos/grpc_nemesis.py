@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import Random
+from typing import override
 from unittest.mock import patch
 
 from ledgermq.admin import mqadmin
-from typing import override
 from ledgermq.local.chaos.catalogue.faults import Kind, Victims
 from ledgermq.local.cluster.layout import CLIENTS, GROUP
 from ledgermq.tooling.report.record import RunRecord

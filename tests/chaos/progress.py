@@ -5,8 +5,8 @@ last longer, and only a group that is stuck fails the run.
 """
 
 from collections.abc import Callable, Sequence
-
 from typing import override
+
 from ledgermq.local.chaos.catalogue.faults import Kind, Victims
 from ledgermq.local.chaos.catalogue.nemesis import Nemesis
 from ledgermq.remoting.bodies.route import NO_VOTE

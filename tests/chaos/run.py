@@ -186,7 +186,7 @@ async def _in_thread(nemesis: Nemesis, plan: Plan, tell: Callable[[str], None]) 
 
 
 @asynccontextmanager
-async def _running(*jobs: "asyncio._CoroutineLike[None]") -> AsyncIterator[None]:
+async def _running(*jobs: asyncio._CoroutineLike[None]) -> AsyncIterator[None]:
     """Run jobs while the block runs; an error in a job ends the block.
 
     Raises:

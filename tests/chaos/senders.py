@@ -63,7 +63,7 @@ async def send_tasks(log: CallLog, name_servers: str) -> None:
                 # Celery's own repeat after an error would be a new call.
                 await asyncio.to_thread(app.send_task, "note", [body], queue=TASKS, retry=False)
                 is_acknowledged = True
-            except (OperationalError, ClientError):
+            except OperationalError, ClientError:
                 pass
             finally:
                 log.calls.append(Call("celery", body, is_acknowledged))

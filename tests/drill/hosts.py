@@ -53,7 +53,7 @@ class Lan:
         self._ip(self._name, "link", "set", "lan", "up")
         self._hosts: dict[str, Host] = {}
 
-    def host(self, address: str) -> "Host":
+    def host(self, address: str) -> Host:
         """The host with that address; booted on first use."""
         if address not in self._hosts:
             number = address.removeprefix(f"{NETWORK}.")

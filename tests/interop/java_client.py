@@ -146,7 +146,7 @@ class JavaClient(DrivenClient):
     properties: Sequence[str] = REBALANCE
 
     @contextmanager
-    def session(self) -> "Iterator[Session]":
+    def session(self) -> Iterator[Session]:
         """One JVM that takes its steps while the block runs."""
         with self.running("-", stdin=subprocess.PIPE) as process:
             yield Session(process)

@@ -88,7 +88,7 @@ class Neighbour:
         self._consumer = sync.Consumer(group, topic, name_server, start="earliest")
         self._thread = threading.Thread(target=self._read)
 
-    def __enter__(self) -> "Neighbour":
+    def __enter__(self) -> Neighbour:
         self._consumer.start()
         self._thread.start()
         return self

@@ -114,7 +114,7 @@ def _children_cpu_s() -> float:
 
 def run(
     jobs: Sequence[Job], logs: Path, cores: int, budget_s: float, expected_s: Mapping[str, int]
-) -> Generator[Ended, None, None]:
+) -> Generator[Ended]:
     """Run jobs in their order, and yield each as it ends.
 
     A job starts only if its expected duration fits into the rest of the budget.

@@ -289,7 +289,7 @@ class StandaloneWorld:
         await asyncio.gather(*answered)
 
     def _on_done(
-        self, queue: Sent, offset: int, waits: bool, done: "asyncio.Future[None]"
+        self, queue: Sent, offset: int, waits: bool, done: asyncio.Future[None]
     ) -> Callable[[AppendResult | PeerError], None]:
         def on_done(result: AppendResult | PeerError) -> None:
             done.set_result(None)

@@ -46,7 +46,7 @@ class Liar:
         self._server: asyncio.Server | None = None
         self._writers: set[asyncio.StreamWriter] = set()
 
-    async def start(self) -> "Liar":
+    async def start(self) -> Liar:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
         host, port = self._server.sockets[0].getsockname()
         self.address = f"{host}:{port}"
@@ -205,7 +205,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(assignment, "_START_TIMEOUT_MS", ms)
 
 
-async def nothing_left(liar: Liar, before: set["asyncio.Task[Any]"]) -> None:
+async def nothing_left(liar: Liar, before: set[asyncio.Task[Any]]) -> None:
     """Wait until all tasks of the client have ended."""
     liar.hang_up()
     for _ in range(500):

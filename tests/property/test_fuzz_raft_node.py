@@ -39,7 +39,7 @@ class Target:
     def __init__(self, folder: Path) -> None:
         self.group = Group(folder)
 
-    async def start(self) -> "Target":
+    async def start(self) -> Target:
         await asyncio.gather(*(m.start() for m in self.group))
         leader = await self.group.leader()
         await self.group.committed(leader.put(b"good"))

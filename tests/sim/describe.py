@@ -120,7 +120,7 @@ def _at(index: int, term: int) -> str:
     return f"{index}@{term}" if term != NONE else f"{index}@-"
 
 
-def describe(name: NodeId, thing: "Event | Effect | Lost") -> str | None:
+def describe(name: NodeId, thing: Event | Effect | Lost) -> str | None:
     """Describe `thing`, which happened at member `name`; None if it is not worth a line."""
     match thing:
         case Received():
@@ -133,7 +133,7 @@ def describe(name: NodeId, thing: "Event | Effect | Lost") -> str | None:
     return f"{name}: {text}" if text else None
 
 
-def _event(thing: "Event | Effect") -> str | None:
+def _event(thing: Event | Effect) -> str | None:
     match thing:
         case Appended(group=None):
             return f"append {thing.count}"
@@ -154,7 +154,7 @@ def _event(thing: "Event | Effect") -> str | None:
     return _disk_event(thing)
 
 
-def _disk_event(thing: "Event | Effect") -> str | None:
+def _disk_event(thing: Event | Effect) -> str | None:
     match thing:
         case CannotServe():
             return "no room for own entries"
@@ -170,7 +170,7 @@ def _disk_event(thing: "Event | Effect") -> str | None:
     return None
 
 
-def _effect(thing: "Event | Effect") -> str | None:
+def _effect(thing: Event | Effect) -> str | None:
     match thing:
         case PersistHardState():
             return f"persist term {thing.term} vote {thing.vote or '-'}{_as(thing.standing)}"

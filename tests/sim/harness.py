@@ -328,7 +328,7 @@ class Cluster:
         if not up and self.alive(source) and self.alive(target):
             self.network.connect_later(source, target)
 
-    def record(self, name: NodeId, thing: "Event | Effect | Lost") -> None:
+    def record(self, name: NodeId, thing: Event | Effect | Lost) -> None:
         """Record an event for the scenario's text or the failure report."""
         self.on_record((self.now_ms, name, thing))
 

@@ -27,7 +27,7 @@ def require(condition: bool, name: str, what: str) -> None:
         raise ViolationError(name, what)
 
 
-def agrees(store: "Store", index: int, chain: int) -> bool:
+def agrees(store: Store, index: int, chain: int) -> bool:
     """Return whether a log has this digest at `index`.
 
     Entries before its base count as equal: a log may only drop committed entries.
@@ -40,7 +40,7 @@ def agrees(store: "Store", index: int, chain: int) -> bool:
 class Invariants:
     """Compares the states of all members of a cluster."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._leaders: dict[int, NodeId] = {}
         # Digest of the log up to each committed index, and the term of the member that committed
@@ -68,7 +68,7 @@ class Invariants:
 
     # --- hooks ----------------------------------------------------------------------------------
 
-    def on_send(self, node: "SimNode", message: Message) -> None:
+    def on_send(self, node: SimNode, message: Message) -> None:
         """Check acknowledgements and votes that a member sends."""
         if isinstance(message, PushReply) and message.success:
             self._check_ack(node, message)
@@ -79,7 +79,7 @@ class Invariants:
                 f"{node.name} grants a vote in term {message.term} that is not on its disk",
             )
 
-    def _check_ack(self, node: "SimNode", ack: PushReply) -> None:
+    def _check_ack(self, node: SimNode, ack: PushReply) -> None:
         require(
             ack.match <= node.store.durable,
             "durable_acks",
@@ -97,7 +97,7 @@ class Invariants:
                 f"{node.name} acks {ack.match} to {sender.name}, whose log differs there",
             )
 
-    def on_truncate(self, node: "SimNode", first: int) -> None:
+    def on_truncate(self, node: SimNode, first: int) -> None:
         """Check that a member does not cut entries that it knows as committed."""
         commit = self._commit.get((node.name, node.life), node.applied)
         require(
@@ -105,7 +105,7 @@ class Invariants:
         )
         self._checked[node.name] = min(self._checked.get(node.name, -1), first - 1)
 
-    def on_forget(self, node: "SimNode") -> None:
+    def on_forget(self, node: SimNode) -> None:
         """Record what a member had stored, before its disk is wiped or damaged."""
         store = node.store
         held = {i: store.chain_at(i) for i in range(max(store.base_index, 0), store.durable + 1)}
@@ -113,11 +113,11 @@ class Invariants:
         self._hard_state.pop(node.name, None)
         self._checked.pop(node.name, None)
 
-    def on_return(self, node: "SimNode") -> None:
+    def on_return(self, node: SimNode) -> None:
         """Record that a former machine is back; its log may be that of another incarnation."""
         self._checked[node.name] = node.store.last_index
 
-    def on_snapshot_installed(self, node: "SimNode", piece: InstallSnapshot, state: int) -> None:
+    def on_snapshot_installed(self, node: SimNode, piece: InstallSnapshot, state: int) -> None:
         """Check a snapshot before it replaces the log of a member."""
         for index, chain in ((piece.base_index, piece.base_chain), (piece.snapshot_index, state)):
             require(
@@ -128,7 +128,7 @@ class Invariants:
         self._commit[node.name, node.life] = piece.base_index
         self._checked[node.name] = piece.base_index
 
-    def on_admitted(self, node: "SimNode") -> None:
+    def on_admitted(self, node: SimNode) -> None:
         """Check that a re-admitted member has all entries committed before it lost its store."""
         count, _ = self._forgot.pop(node.name, (0, {}))
         require(
@@ -138,7 +138,7 @@ class Invariants:
             " store",
         )
 
-    def on_role(self, node: "SimNode", change: RoleChanged) -> None:
+    def on_role(self, node: SimNode, change: RoleChanged) -> None:
         """Check that a term has one leader, which has all entries committed before."""
         if change.role is not Role.LEADER:
             return
@@ -156,7 +156,7 @@ class Invariants:
             f"{node.name} leads term {change.term} without the committed entry {last}",
         )
 
-    def on_commit(self, node: "SimNode", index: int) -> None:
+    def on_commit(self, node: SimNode, index: int) -> None:
         """Check that a commit matches those of other members and is durable on a quorum."""
         assert node.core is not None
         start = self._commit.get((node.name, node.life), node.applied)
@@ -175,7 +175,7 @@ class Invariants:
             self._commit_terms.append(node.core.term)
         self._commit[node.name, node.life] = index
 
-    def _check_quorum_holds(self, node: "SimNode", index: int) -> None:
+    def _check_quorum_holds(self, node: SimNode, index: int) -> None:
         chain = node.store.chain_at(index)
         holders = [
             n.name
@@ -196,7 +196,7 @@ class Invariants:
             f" on {holders} only, of whom {members} are members",
         )
 
-    def after_step(self, node: "SimNode") -> None:
+    def after_step(self, node: SimNode) -> None:
         """Check the member that took a step."""
         core, store = node.core, node.store
         assert core is not None
@@ -229,7 +229,7 @@ class Invariants:
         if self.check_leases:
             self._check_lease()
 
-    def _check_log_matching(self, node: "SimNode") -> None:
+    def _check_log_matching(self, node: SimNode) -> None:
         store = node.store
         # A crash may have shortened the log since the last check.
         start = min(self._checked.get(node.name, -1), store.last_index)

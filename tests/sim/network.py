@@ -48,7 +48,7 @@ class Packet:
     message: Message
     target_life: int
     entries: tuple[Entry, ...] = ()
-    connection: "Connection | None" = None
+    connection: Connection | None = None
     greeting: Greeting | None = None
 
 

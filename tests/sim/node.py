@@ -79,7 +79,7 @@ class SimNode:
     Invariant: `core` is None exactly while no process runs.
     """
 
-    def __init__(self, cluster: "Cluster", config: RaftConfig, store: Store, rng: Random) -> None:
+    def __init__(self, cluster: Cluster, config: RaftConfig, store: Store, rng: Random) -> None:
         self.name = config.self_id
         self.config = config
         self.store = store

@@ -1,11 +1,8 @@
 """Writes the story of a seed: it draws steps at random, and keeps those that `Story` allows."""
 
 from random import Random
-from typing import TypeVar
 
 from .story import DELAYS_S, FAULTS, KEYED, KINDS, TRANSACTIONS, WITH_HANDLER, Step, Story
-
-T = TypeVar("T")
 
 # The steps while no member runs, and those with members. A story draws some of the latter, so that
 # each of them is frequent in it.
@@ -77,7 +74,7 @@ class _Writer:
                 pass
         return story.add(step)
 
-    def _pick(self, *values: T) -> T:
+    def _pick[T](self, *values: T) -> T:
         return self.random.choice(values)
 
     def _one_in(self, count: int) -> bool:

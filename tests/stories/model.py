@@ -73,7 +73,7 @@ class Sent:
     position: int = 0
     queue: str = ""
 
-    def precedes(self, other: "Sent") -> bool:
+    def precedes(self, other: Sent) -> bool:
         is_same_call = self.begin_s == other.begin_s
         return self.position < other.position if is_same_call else self.end_s < other.begin_s
 

@@ -73,7 +73,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     arguments: str = "{}"
 
     @classmethod
-    def parse(cls, line: str) -> "Step":
+    def parse(cls, line: str) -> Step:
         words, brace, arguments = line.partition("{")
         verb, name, *options = words.split()
         fields = dict(option.split("=") for option in options)
@@ -92,7 +92,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     def reads(self, topic: str) -> bool:
         return topic in self.topics.split(",")
 
-    def wants(self, send: "Step") -> bool:
+    def wants(self, send: Step) -> bool:
         return self.reads(send.name) and bool({"*", send.tag} & {*self.tags.split("||")})
 
 

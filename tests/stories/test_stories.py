@@ -231,7 +231,9 @@ def test_a_difference_counts_if_it_repeats_three_times(
     def run(earlier: str, result: str) -> Measurements:
         return {"result of line 2, earlier": earlier, "result of line 2, x": result}
 
-    search = Search(stage(map(run, "aaca", results)), stage(repeat(run("a", "a"))), tmp_path)
+    search = Search(
+        stage(map(run, "aaca", results, strict=False)), stage(repeat(run("a", "a"))), tmp_path
+    )
     search.play({"s": (steps := generate(0))}, is_compared=False)
     for work in search.repetitions():
         work()

@@ -1,10 +1,8 @@
 """Helpers for all tests: waiting for a condition, free ports, and unpacking."""
 
 import asyncio
-import tarfile
 import time
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any
 
 from tests.support.ports import free_ports

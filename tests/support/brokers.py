@@ -13,7 +13,7 @@ import shutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from ledgermq.base.net.tls.contexts import client_tls
 from ledgermq.base.net.tls.settings import TlsSettings
@@ -34,8 +34,6 @@ from tests.support import until
 from tests.support.access import RULES, write_rules
 from tests.support.ports import reserve_port
 from tests.support.requests import pull_request, send_request, topic_request
-
-T = TypeVar("T")
 
 HOST = "127.0.0.1"
 GROUP = "RaftNode00"
@@ -279,7 +277,7 @@ async def start_name_server(
     return server
 
 
-def service_of(app: BrokerApp, kind: type[T]) -> T:
+def service_of[T](app: BrokerApp, kind: type[T]) -> T:
     """Return a broker's service of a class."""
     return next(service for service in app.services if isinstance(service, kind))
 

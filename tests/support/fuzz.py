@@ -12,13 +12,12 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-T = TypeVar("T")
 Attack = Callable[..., Coroutine[Any, Any, None]]
 
 
@@ -45,7 +44,7 @@ def scaled(examples: int) -> settings:
     return fuzzing(examples * settings().max_examples // 100)
 
 
-class Attacked(Generic[T]):
+class Attacked[T]:
     """Running nodes and the unhandled errors of their event loop."""
 
     def __init__(self, runner: asyncio.Runner, nodes: T, unhandled: list[str]) -> None:
@@ -74,7 +73,7 @@ class Attacked(Generic[T]):
 
 
 @contextmanager
-def attacked(
+def attacked[T](
     start: Callable[[], Awaitable[T]], stop: Callable[[T], Awaitable[None]]
 ) -> Iterator[Attacked[T]]:
     """Run nodes in an event loop of their own while the block runs."""
@@ -107,7 +106,7 @@ class Stranger:
         self._reader, self._writer = reader, writer
 
     @classmethod
-    async def dial(cls, port: int) -> "Stranger":
+    async def dial(cls, port: int) -> Stranger:
         return cls(*await asyncio.open_connection("127.0.0.1", port))
 
     async def say(self, data: bytes) -> None:

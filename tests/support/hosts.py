@@ -14,14 +14,12 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 import pytest
 
 from tests.support.cluster import Cluster, Node, PythonLauncher
 from tests.support.ports import separate_blocks
-
-AnyCluster = TypeVar("AnyCluster", bound=Cluster)
 
 _NETWORK = "10.77.0"
 _CLONE_NEWNET = 0x40000000
@@ -150,7 +148,7 @@ class HostLauncher(PythonLauncher):
         return self._hosts.command(self._hosts.name_of(node), *super().argv(node))
 
 
-def spread(cluster: AnyCluster, hosts: Hosts) -> AnyCluster:
+def spread[AnyCluster: Cluster](cluster: AnyCluster, hosts: Hosts) -> AnyCluster:
     """Place the first broker and the first name server on the first host, and so on."""
     cluster.launcher = HostLauncher(hosts)
     for nodes in (cluster.nodes, cluster.name_servers):

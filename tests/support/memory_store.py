@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
-
 from typing import override
+
 from ledgermq.broker.archive.store import (
     PAGE,
     DeniedError,

@@ -97,7 +97,7 @@ class Keys:
         for body in text.split():
             await self.ask(ack_request(reply, by_body[body], **changes))
 
-    async def held(self, expected: str, **changes: object) -> "asyncio.Future[RemotingCommand]":
+    async def held(self, expected: str, **changes: object) -> asyncio.Future[RemotingCommand]:
         """Start a pop, and wait until the broker holds it."""
         waiting = (await self.group.leader()).requests.waiting_pops
         before = len(waiting._polling)

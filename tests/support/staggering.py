@@ -26,7 +26,7 @@ def pytest_make_collect_report(
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Put the tests into the same order in all workers, before other plugins reorder them."""
     if hasattr(config, "workerinput"):
         items.sort(key=lambda item: item.path)

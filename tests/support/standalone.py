@@ -127,7 +127,7 @@ class StandaloneBroker:
         await (self.crash() if kill else self.stop())
         return await self.start(**more)
 
-    async def copy(self, suffix: str = "copy", **more: Any) -> "StandaloneBroker":
+    async def copy(self, suffix: str = "copy", **more: Any) -> StandaloneBroker:
         """Start a broker on a copy of the present files, as a kill would leave them."""
         values: dict[str, Any] = self._more | {"listen_port": reserve_port(-2, 1)} | more
         other = StandaloneBroker(self.folder.parent / suffix, **values)

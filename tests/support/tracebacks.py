@@ -57,7 +57,7 @@ class _WatchedTask(asyncio.Task[Any]):
     """
 
     # The tasks that have failed, and whose done callbacks have run.
-    failed: ClassVar["weakref.WeakSet[_WatchedTask]"] = weakref.WeakSet()
+    failed: ClassVar[weakref.WeakSet[_WatchedTask]] = weakref.WeakSet()
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)

@@ -125,5 +125,5 @@ def _message(body: bytes) -> str:
     """Return the text of a Status object, or the start of any other body."""
     try:
         return str(json.loads(body)["message"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return repr(body[:100])

@@ -29,7 +29,7 @@ class Deaths(NamedTuple):
     times_ms: tuple[int, ...] = ()
     topics: Sequence[str] = ()
 
-    def with_another(self, topics: Sequence[str], now: Now) -> "Deaths":
+    def with_another(self, topics: Sequence[str], now: Now) -> Deaths:
         """Add a death."""
         return Deaths((*self.times_ms, now.ms)[-MANY_FAILURES:], topics)
 

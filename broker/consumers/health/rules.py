@@ -6,7 +6,7 @@ is only a suspicion, which is reported once it has lasted for the rule's delay.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ledgermq.remoting.bodies.health import Cause, Kind
 from ledgermq.remoting.bodies.stats import MessageQueue
@@ -16,10 +16,6 @@ from .facts import CONFIRM, STALL, STUCK, GroupFacts, Now
 from .holdups import lasting
 from .progress import Progress
 from .stalls import Stall, StalledGroup
-
-# What a rule is about, and what its condition returns.
-S = TypeVar("S")
-R = TypeVar("R")
 
 # Java and Go consumers need up to 50 s for a new leader or queue: they refresh routes every 30 s,
 # and rebalance and lock every 20 s. These rounds last 55 s by default.
@@ -32,7 +28,7 @@ IN_TIME: Final = "in_time"
 
 
 @dataclass(frozen=True, slots=True)
-class Rule(Generic[S, R]):
+class Rule[S, R]:
     """A cause is reported once its condition has held for `delay` rounds."""
 
     condition: Callable[[S], R]
@@ -202,7 +198,7 @@ def _first_rule(stall: Stall) -> Suspicion | None:
     return Suspicion(cause, rule.delay, queue.head)
 
 
-def of_group(rules: Sequence[Rule[S, Iterable[Cause]]], subject: S) -> Iterator[Suspicion]:
+def of_group[S](rules: Sequence[Rule[S, Iterable[Cause]]], subject: S) -> Iterator[Suspicion]:
     """Yield the suspicions of all rules that apply."""
     for rule in rules:
         for cause in rule.condition(subject):

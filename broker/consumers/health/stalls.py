@@ -85,7 +85,7 @@ class StalledGroup:
         broker_name = self.facts.broker_name
         return MessageQueue(broker_name=broker_name, topic=queue.topic, queue_id=queue.queue_id)
 
-    def stalls(self) -> Iterator[list["Stall"]]:
+    def stalls(self) -> Iterator[list[Stall]]:
         """Yield each stalled queue, once for each of its readers.
 
         A cause of several queues names the message of its first one. So those come first whose head

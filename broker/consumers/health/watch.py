@@ -7,14 +7,13 @@ import asyncio
 import logging
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import Final, assert_never
+from typing import Final, assert_never, override
 
 from msgspec.structs import replace
 
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from typing import override
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.pop.popped import PoppedMessages

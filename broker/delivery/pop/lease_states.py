@@ -36,7 +36,7 @@ class State(IntEnum):
     FAILED = 5  # the consumer has reported a failure
 
     @classmethod
-    def of_pop(cls, *, is_renewable: bool | None) -> "State":
+    def of_pop(cls, *, is_renewable: bool | None) -> State:
         """Return the state of a new lease."""
         return cls.SENT if is_renewable else cls.TIMED
 
@@ -55,7 +55,7 @@ class State(IntEnum):
         """Whether the consumer awaits the redelivery, which no renewal may postpone."""
         return self in (State.RETURNED, State.FAILED)
 
-    def after(self, report: Report) -> "State | None":
+    def after(self, report: Report) -> State | None:
         """Return the next state; None: the leader refuses the report."""
         match report:
             case Report.FAILURE:
@@ -87,7 +87,7 @@ class History(NamedTuple):
 
     def after_expiry(
         self, state: State, *, counts_crashes: bool, trusts_returns: bool = False
-    ) -> "History":
+    ) -> History:
         """Add a lease that has expired in this state.
 
         `counts_crashes`: the expiries beyond `FREE_EXPIRIES` use up retries.

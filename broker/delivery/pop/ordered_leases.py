@@ -77,7 +77,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         """Whether a request gets no messages of the queue now."""
         return now_ms < self.visible_ms and not (attempt and attempt == self.attempt)
 
-    def acknowledged(self, offsets: Collection[int]) -> "OrderedLease":
+    def acknowledged(self, offsets: Collection[int]) -> OrderedLease:
         """Return the lease without some of its messages."""
         left = self.waiting.copy()
         for offset in offsets if len(offsets) < len(left) else self.waiting:
@@ -87,18 +87,18 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
             return msgspec.structs.replace(self, waiting=left, times=0, expiries=0, error="")
         return msgspec.structs.replace(self, waiting=left)
 
-    def clock_set(self, step_ms: int) -> "OrderedLease":
+    def clock_set(self, step_ms: int) -> OrderedLease:
         """Return the lease after a clock step; the remaining times stay the same."""
         left = {offset: ms + step_ms for offset, ms in self.waiting.items()}
         return msgspec.structs.replace(self, waiting=left)
 
-    def taken_over(self, now_ms: int) -> "OrderedLease":
+    def taken_over(self, now_ms: int) -> OrderedLease:
         """Return the lease for a new leader; it starts now if the old leader's clock was ahead."""
         ahead_ms = self.pop_ms - now_ms
         is_ahead = ahead_ms > 0 and self.pop_ms <= self.visible_ms
         return self.clock_set(-ahead_ms) if is_ahead else self
 
-    def in_state(self, state: State) -> "OrderedLease":
+    def in_state(self, state: State) -> OrderedLease:
         """Return the lease in another state."""
         failed, is_given_back, is_in_progress = _FLAGS[state]
         return msgspec.structs.replace(
@@ -107,7 +107,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
 
     def reported(
         self, offset: int, visible_ms: int, report: Report, error: str = ""
-    ) -> "OrderedLease | None":
+    ) -> OrderedLease | None:
         """Return the lease with a new expiry for one message; None: the report is refused."""
         if report is Report.RETURN and offset != self.first:
             report = Report.PARTIAL_RETURN

@@ -16,10 +16,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.errors import LedgerMQError
-from typing import override
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.archive import names
 from ledgermq.broker.archive.expiry_rules import ExpiryRules, is_readable
@@ -257,7 +256,7 @@ class Sweeper(LeaderTask):
         while name and len(batch) < _BATCH_DIRECTORIES and blocks < _BATCH_BLOCKS:
             try:
                 directory = await self._read_directory(sweep, name)
-            except (MissingError, DamagedObjectError):
+            except MissingError, DamagedObjectError:
                 if batch:
                     break  # sweep the newer ones first
                 raise
@@ -269,7 +268,7 @@ class Sweeper(LeaderTask):
     async def _read_directory(self, sweep: _Sweep, name: str) -> Directory:
         try:
             return decode_directory(name, await self._store.get(name))
-        except (MissingError, DamagedObjectError):
+        except MissingError, DamagedObjectError:
             parts = names.parse_name(name)
             if parts is None or parts.generation != sweep.generation:
                 raise
@@ -326,7 +325,7 @@ class Sweeper(LeaderTask):
         for data in (data for data in objects if data.name.startswith(f"{sweep.generation}/")):
             try:
                 check_object(data, await self._store.get(data.name))
-            except (MissingError, DamagedObjectError):
+            except MissingError, DamagedObjectError:
                 found.add(data.name)
         return found
 

@@ -8,10 +8,9 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.errors import LedgerMQError, StorageError
-from typing import override
 from ledgermq.broker.archive import names
 from ledgermq.broker.archive.format import Encoded, SnapshotHead, encode_snapshot
 from ledgermq.broker.archive.local_log import LocalLog

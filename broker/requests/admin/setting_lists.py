@@ -2,21 +2,19 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 
-T = TypeVar("T")
 # Maximum number of rejections that a response names.
 _NAMED = 5
 # Maximum number of changes that wait for their commit.
 _MAX_PENDING = 100
 
 
-async def put_several(
+async def put_several[T](
     items: Iterable[tuple[str, Callable[[], T]]],
     put: Callable[[T], Awaitable[object]],
 ) -> RemotingCommand:

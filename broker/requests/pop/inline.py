@@ -9,7 +9,7 @@ from msgspec import Struct
 
 
 @coroutine
-def _suspend() -> Generator[None, None, None]:
+def _suspend() -> Generator[None]:
     yield
 
 
@@ -78,5 +78,5 @@ class _Started:
     def __init__(self, work: Coroutine[Any, Any, None]) -> None:
         self._work = work
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         return self._work.__await__()

@@ -9,9 +9,8 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol
+from typing import Protocol, override
 
-from typing import override
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.engine import BeforeRemoval, FindUnread, hold_nothing, keep_nothing

@@ -3,9 +3,9 @@
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from operator import attrgetter
+from typing import override
 
 from ledgermq.base import budget
-from typing import override
 from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.key_index.record_keys import key_hash
 from ledgermq.broker.log.history import ArchiveReadError, History, OldMessages

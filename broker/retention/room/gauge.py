@@ -298,7 +298,9 @@ class DiskGauge:
         """A context that measures what a log file's removal frees; it may run in a thread."""
         before = self._free_bytes()
         yield
-        self._freed.append((size, max(map(operator.sub, self._free_bytes(), before), default=0)))
+        self._freed.append(
+            (size, max(map(operator.sub, self._free_bytes(), before, strict=False), default=0))
+        )
 
     def _free_bytes(self) -> list[int]:
         with suppress(OSError):

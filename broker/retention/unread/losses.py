@@ -42,7 +42,7 @@ class Loss(NamedTuple):
     finding_ms: int = 0
     progress: int = 0
 
-    def with_more(self, number: int, progress: int, now_ms: int) -> "Loss":
+    def with_more(self, number: int, progress: int, now_ms: int) -> Loss:
         """Add a removal."""
         before = self.number if now_ms - self.last_ms < REPORTED_MS else 0
         finding_ms = self.finding_ms if progress == self.progress else now_ms

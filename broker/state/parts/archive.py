@@ -1,9 +1,8 @@
 """How far the archive reaches, and which messages have expired."""
 
 from collections.abc import Iterable, Sequence
-from typing import get_args
+from typing import get_args, override
 
-from typing import override
 from ledgermq.broker.state.archive_state import ArchiveOp, ArchiveState, apply_archive_op
 from ledgermq.broker.state.expiry import Expiry
 

@@ -1,8 +1,8 @@
 """The consumer groups and their offsets."""
 
 from collections.abc import Iterable, Sequence
-
 from typing import override
+
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 
 from .base import (

@@ -1,8 +1,8 @@
 """The log itself: its leader, its begin and its members."""
 
 from collections.abc import Iterable, Sequence
-
 from typing import override
+
 from ledgermq.broker.config.log_names import REFILL
 from ledgermq.dledger.member_list import MemberList, Members, decode_list
 
@@ -27,7 +27,7 @@ class Noop(Tagged, frozen=True, tag="noop"):
     leader: str
 
     @classmethod
-    def binding(cls, leader: str, stores: MemberList) -> "Noop":
+    def binding(cls, leader: str, stores: MemberList) -> Noop:
         """Return the record of a list that differs from the one before only in its stores."""
         return cls(stores.term, _joined(leader, stores))
 

@@ -1,8 +1,8 @@
 """The marks of consumers that may hold offsets of a deleted topic; see `MarkingTopicDelete`."""
 
 from collections.abc import Iterable, Sequence
-
 from typing import override
+
 from ledgermq.broker.state.stale_marks import Holder, MarkRow, StaleMarks
 
 from .base import Change, ChangeKind, Entry, Part, State, Tagged, slices

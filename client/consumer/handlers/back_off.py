@@ -8,11 +8,11 @@ other calls are *free*. If they fill the worker, it returns some instead of leas
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, Generic, NamedTuple
+from typing import Final, NamedTuple
 
 from ledgermq.client.decisions import Reject, Retry
 
-from .ready_queue import D
+from .ready_queue import Delivery
 
 _FAILURES: Final = 12
 CALLS_PER_S: Final = 15
@@ -37,7 +37,7 @@ def is_about_data(error: BaseException) -> bool:
     return any(kind.__name__ in _ROW_ERRORS for kind in type(error).__mro__)
 
 
-class Choice(NamedTuple, Generic[D]):
+class Choice[D: Delivery](NamedTuple):
     """The ready messages in a new order; the next call gets the first `size`.
 
     Attributes:
@@ -49,7 +49,7 @@ class Choice(NamedTuple, Generic[D]):
     spare: list[D]
 
 
-class BackOff(Generic[D]):
+class BackOff[D: Delivery]:
     """The failures of one batch handler. Times are seconds of a monotonic clock.
 
     Args:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ledgermq.client.consumer.batch_handler import BatchHandler
 from ledgermq.client.consumer.handler import Handler
@@ -10,8 +10,6 @@ from ledgermq.client.errors import ClientClosed
 
 from .batches import Batches
 from .work import Work
-
-T = TypeVar("T")
 
 
 class Run(Protocol):
@@ -80,7 +78,7 @@ class HandlerTasks:
             else:
                 return
 
-    async def _wait(
+    async def _wait[T](
         self, worker: asyncio.Task[None], take: Callable[[object], Awaitable[T]]
     ) -> T | None:
         """Return what an idle worker takes; None: the consumer is closing."""

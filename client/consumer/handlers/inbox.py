@@ -4,16 +4,15 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from typing import Generic
 
 from ledgermq.client.errors import ClientClosed
 from ledgermq.client.routing.instance import Instance
 from ledgermq.remoting.bodies.consumer import HandlerInfo, Holdup
 
-from .ready_queue import D, ReadyQueue
+from .ready_queue import Delivery, ReadyQueue
 
 
-class Inbox(Generic[D]):
+class Inbox[D: Delivery]:
     """A subclass fetches messages into `ready`; loops and handlers take them from there.
 
     Attributes:

@@ -2,12 +2,11 @@
 
 from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Generic
 
 from ledgermq.base.logger import get_logger
 from ledgermq.remoting.message import MessageExt, PropertyName
 
-from .ready_queue import D
+from .ready_queue import Delivery
 
 log = get_logger(__name__)
 
@@ -23,7 +22,7 @@ def sender_key(message: MessageExt) -> Hashable:
     return (message.topic, key) if key else _queue(message)
 
 
-class KeyOrder(Generic[D]):
+class KeyOrder[D: Delivery]:
     """The messages that wait until an earlier one with the same key is settled.
 
     Args:

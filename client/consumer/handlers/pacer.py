@@ -32,7 +32,7 @@ class Pacer:
         self._pause: asyncio.Task[None] | None = None
 
     @types.coroutine
-    def run(self, handler: Coroutine[Any, Any, None], name: str) -> Generator[Any, None, None]:
+    def run(self, handler: Coroutine[Any, Any, None], name: str) -> Generator[Any]:
         """Await `handler`, with its own copy of the context variables."""
         context = copy_context()
         error: BaseException | None = None

@@ -3,7 +3,7 @@
 import asyncio
 from collections import OrderedDict
 from time import monotonic
-from typing import Final, Generic
+from typing import Final
 
 from msgspec import structs
 
@@ -14,7 +14,7 @@ from ledgermq.remoting.bodies.consumer import Holdup
 from ledgermq.remoting.bodies.health import Kind
 
 from .inbox import Inbox
-from .ready_queue import D
+from .ready_queue import Delivery
 
 log = get_logger(__name__)
 
@@ -28,7 +28,7 @@ _MAX_KNOWN: Final = 10_000
 _MAX_REASON_CHARS: Final = 200
 
 
-class Pauses(Generic[D]):
+class Pauses[D: Delivery]:
     """The pause of one consumer.
 
     Attributes:

@@ -9,12 +9,12 @@ other errors.
 from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Generic
+from typing import Final
 
 from ledgermq.client.decisions import Retry
 
 from .back_off import is_about_data
-from .ready_queue import D
+from .ready_queue import Delivery
 from .retry_rules import RetryRules
 
 _DISJOINT_FAILURES: Final = 3
@@ -32,7 +32,7 @@ class Split:
     has_succeeded: bool = False
 
 
-class Splits(Generic[D]):
+class Splits[D: Delivery]:
     """The failures of one batch handler. Times are seconds of a monotonic clock.
 
     Attributes:

@@ -3,10 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextvars import copy_context
-from typing import Any
+from typing import Any, override
 
 from ledgermq.base.logger import get_logger
-from typing import override
 from ledgermq.client.consumer.handler import Subject
 from ledgermq.client.consumer.handlers.pacer import Pacer
 from ledgermq.client.consumer.handlers.retry_rules import RetryRules, summary

@@ -3,8 +3,8 @@
 from collections import defaultdict
 from collections.abc import Hashable
 from itertools import zip_longest
-
 from typing import override
+
 from ledgermq.client.consumer.handlers.key_order import KeyOrder
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.properties import order_key

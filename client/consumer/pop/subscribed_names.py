@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -33,7 +33,6 @@ from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.pop import PopMessageRequest
 
 log = get_logger(__name__)
-T = TypeVar("T")
 
 # A request is repeated so often if the names change, or the leader does, at the same moment.
 _RESTORES: Final = 8
@@ -143,7 +142,7 @@ class SubscribedNames:
                 if copy not in reached:
                     self._miss(copy, names if action == "add" else (), start)
 
-    async def pop(
+    async def pop[T](
         self,
         broker_name: str,
         header: PopMessageRequest,
@@ -203,7 +202,7 @@ class SubscribedNames:
                     if copy.is_behind:
                         await self._catch_up(copy, each_ms)
                     await self._change(copy, request, each_ms)
-            except (NoLeader, RequestFailed):
+            except NoLeader, RequestFailed:
                 if request.start or (copy is copies[-1] and not reached):
                     raise
                 continue
@@ -362,7 +361,7 @@ def _kept(names: Mapping[str, bool]) -> set[str]:
     return {name for name, has in names.items() if has}
 
 
-async def _restoring(
+async def _restoring[T](
     request: Callable[[], Awaitable[T]], restore: Callable[[], Awaitable[None]]
 ) -> T:
     for _ in range(_RESTORES):

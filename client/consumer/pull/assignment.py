@@ -83,7 +83,7 @@ class Received(msgspec.Struct, eq=False):
         max_batch: see `Delivery`.
     """
 
-    assignment: "Assignment"
+    assignment: Assignment
     process_queue: ProcessQueue
     message: MessageExt
     offset: int
@@ -133,7 +133,7 @@ class Assignment:
         start_offsets: StartOffsets,
         limits: Limits,
         deliver: Callable[..., None],
-        to_commit: Callable[["Assignment"], int | None],
+        to_commit: Callable[[Assignment], int | None],
         may_pull: Callable[[MessageQueue], Awaitable[None]],
         note: Finished | None,
         key_of: KeyOf,

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import override
 
 from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
-from typing import override
 from ledgermq.client.consumer.handlers.loop_exit import Outcome
 from ledgermq.client.consumer.handlers.work import Work
 from ledgermq.client.consumer.running_info import handler_info

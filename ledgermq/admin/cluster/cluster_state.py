@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TypeVar
 
 from ledgermq.base.errors import PeerError
 from ledgermq.client.admin.brokers import broker_config, delay_offsets, runtime_stats, timer_counts
@@ -54,8 +53,6 @@ from .uncounted import uncounted
 _WITHOUT_USERS = (ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.SYSTEM_ERROR)
 _OF_GROUPS = (RETRY_PREFIX, DLQ_PREFIX)
 
-T = TypeVar("T")
-
 
 async def read_cluster(session: Session, *, own: bool = False) -> Cluster:
     """Query the name servers and the brokers of one side, Java's or ledgermq's own.
@@ -78,7 +75,7 @@ async def read_cluster(session: Session, *, own: bool = False) -> Cluster:
     )
 
 
-def _of_all(result: T, problems: Problems) -> T:
+def _of_all[T](result: T, problems: Problems) -> T:
     """Return the result of an operation if every name server has responded."""
     if problems:
         raise AdminError(

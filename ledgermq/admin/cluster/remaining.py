@@ -44,11 +44,11 @@ class Remaining:
         """Whether no message is left."""
         return not self.lines()
 
-    def without(self, groups: Collection[str]) -> "Remaining":
+    def without(self, groups: Collection[str]) -> Remaining:
         """Return a copy without the backlog of these consumer groups."""
         return replace(self, unread={g: n for g, n in self.unread.items() if g not in groups})
 
-    def without_topics(self, topics: Collection[str]) -> "Remaining":
+    def without_topics(self, topics: Collection[str]) -> Remaining:
         """Return a copy in which these topics need no consumer group."""
         left = {topic: n for topic, n in self.without_reader.items() if topic not in topics}
         return replace(self, without_reader=left)

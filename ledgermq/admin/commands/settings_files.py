@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Generic
+from typing import Any
 
 import click
 import msgspec
@@ -26,7 +26,6 @@ from ledgermq.client.admin.hidden_messages import reporting_queues
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import put_topics, system_topics, topic_table
 from ledgermq.client.admin.updates import (
-    S,
     Update,
     as_map,
     group_updates,
@@ -264,7 +263,7 @@ async def update_sub_group_list(
 
 
 @dataclass
-class _Batch(Generic[S]):
+class _Batch[S: (TopicConfig, SubscriptionGroupConfig)]:
     """The settings for one broker, and the differences that they make, by subject."""
 
     settings: list[S] = field(default_factory=list)
@@ -272,7 +271,7 @@ class _Batch(Generic[S]):
 
 
 @dataclass
-class _Entry(Generic[S]):
+class _Entry[S: (TopicConfig, SubscriptionGroupConfig)]:
     """The settings of a topic or a consumer group in a file: decoded, and as written."""
 
     settings: S
@@ -304,7 +303,9 @@ class _Entry(Generic[S]):
             batches[addr].differences[subject] = list(update.differences(changes))
 
 
-def _read(path: Path, table: str, kind: type[S]) -> list[_Entry[S]]:
+def _read[S: (TopicConfig, SubscriptionGroupConfig)](
+    path: Path, table: str, kind: type[S]
+) -> list[_Entry[S]]:
     """Return the settings in a file, a list or an exported table; the brokers check the values."""
     try:
         value = fastjson.loads(path.read_bytes().removeprefix(codecs.BOM_UTF8))
@@ -325,7 +326,7 @@ def _read(path: Path, table: str, kind: type[S]) -> list[_Entry[S]]:
     return entries
 
 
-async def _made(
+async def _made[S: (TopicConfig, SubscriptionGroupConfig)](
     addr: str, batch: _Batch[S], plan: Callable[[list[str]], Awaitable[Mapping[str, _Batch[S]]]]
 ) -> dict[str, list[str]]:
     """Return the changes of a partly refused batch; its error may not name all refused entries."""
@@ -340,7 +341,7 @@ async def _made(
     }
 
 
-async def _send(
+async def _send[S: (TopicConfig, SubscriptionGroupConfig)](
     common: CommonOptions,
     batches: Mapping[str, _Batch[S]],
     plan: Callable[[list[str]], Awaitable[Mapping[str, _Batch[S]]]],

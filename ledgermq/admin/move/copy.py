@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import TypeVar
 
 import click
 
@@ -21,8 +20,6 @@ from ledgermq.client.errors import AdminError
 from .copying import Plan, plan, wanted_topics
 from .order_values import put_order_value
 from .users import copy_users
-
-T = TypeVar("T")
 
 # Consumers need up to 50 s to find new queues.
 FIND_QUEUES_S = 60
@@ -102,7 +99,7 @@ async def copy(
         )
 
 
-def _only(names: Container[str], rows: Mapping[str, T]) -> dict[str, T]:
+def _only[T](names: Container[str], rows: Mapping[str, T]) -> dict[str, T]:
     return {name: row for name, row in rows.items() if name in names}
 
 

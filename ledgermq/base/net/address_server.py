@@ -10,12 +10,11 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from ledgermq.base.errors import shortened
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
-from typing import override
 from ledgermq.base.threads import in_own_thread
 
 from .addresses import is_loopback, split_name_servers, without_password

@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from ledgermq.base.logger import get_logger
 
@@ -18,8 +18,6 @@ _HANDSHAKE_ERRORS: Final = (ssl.SSLError, ConnectionResetError, ConnectionAborte
 # A Java master without TLS takes the handshake for a slave's position, and is silent for 5 s. The
 # callers wait 2 or 3 s for a connection.
 _OPTIONAL_TLS_S: Final = 1.0
-
-P = TypeVar("P", bound=asyncio.Protocol)
 
 
 class TlsError(ConnectionError):
@@ -37,7 +35,7 @@ class TlsError(ConnectionError):
         self.was_closed = isinstance(error, ConnectionError)
 
 
-async def dial(
+async def dial[P: asyncio.Protocol](
     make: Callable[[], P], address: str, port: int, *, host: str, tls: ClientTls | None
 ) -> tuple[asyncio.Transport, P]:
     """Connect to an IP address.

@@ -45,7 +45,7 @@ async def is_loopback_host(ip: str) -> bool:
         try:
             async with asyncio.timeout(_LOOK_UP_S):
                 found = await loop.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         return any(info[4][0] == ip for info in found)
 

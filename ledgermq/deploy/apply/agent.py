@@ -23,7 +23,7 @@ def _reply(line: str) -> tuple[str, object]:
     function = getattr(_MODULES[module], name)
     types = [hint for key, hint in get_type_hints(function).items() if key != "return"]
     try:
-        return "", function(*map(msgspec.convert, arguments, types))
+        return "", function(*map(msgspec.convert, arguments, types, strict=True))
     except (LedgerMQError, OSError) as e:
         return str(e) or repr(e), None
 

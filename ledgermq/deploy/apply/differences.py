@@ -112,5 +112,5 @@ def _hosts(pem: bytes) -> set[str]:
         from ledgermq.deploy.certificates import Authority  # noqa: PLC0415 (slow, and optional)
 
         return set(Authority.hosts_in(pem))
-    except (ImportError, ValueError):  # a damaged certificate has no clients
+    except ImportError, ValueError:  # a damaged certificate has no clients
         return set()

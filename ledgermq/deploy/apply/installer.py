@@ -28,7 +28,9 @@ from typing import Final, NamedTuple, NoReturn
 REPLY: Final = "ledgermq-reply "
 # Without any request for so long, the connection counts as lost, and the lock ends.
 SILENCE_S: Final = 60
-PACKAGES: Final = "on Debian and Ubuntu: apt-get install python3.14-venv gcc python3.14-dev zlib1g-dev"
+PACKAGES: Final = (
+    "on Debian and Ubuntu: apt-get install python3.14-venv gcc python3.14-dev zlib1g-dev"
+)
 LINK: Final = Path("/opt/ledgermq")
 # In an installation of ours: one of two marks, and the link to the one before it.
 _PARTIAL, _COMPLETE = "partial", "complete"
@@ -37,7 +39,7 @@ _LOCK: Final = Path("/run/ledgermq-apply.lock")
 # The agent gets _END_S to remove its topic, and the next connection waits for that.
 _END_S, _LOCK_S, _LAST_LINES = 12, 15, 12
 
-_children: list["subprocess.Popen[bytes]"] = []
+_children: list[subprocess.Popen[bytes]] = []
 _uploads: list[Path] = []
 
 
@@ -237,7 +239,7 @@ def _end() -> NoReturn:
     os._exit(0)
 
 
-def _serve(requests: "queue.SimpleQueue[str]") -> None:
+def _serve(requests: queue.SimpleQueue[str]) -> None:
     while line := requests.get():
         module, name, arguments = json.loads(line)
         try:

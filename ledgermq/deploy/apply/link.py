@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Final, ParamSpec, TypeVar, cast, get_type_hints
+from typing import IO, Final, cast, get_type_hints
 
 import msgspec
 
@@ -20,8 +20,6 @@ from ledgermq.tooling.errors import CommandError
 from . import installer
 from .installer import LINK, REPLY
 
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
 # The longest call compiles the C extensions.
 _CALL_S, _BEAT_S, _CLOSE_S = 1800, 5, 20
 _PROMPT: Final = "ledgermq-password:"
@@ -105,7 +103,7 @@ class Link:
         self._write(json.dumps(Path(installer.__file__).read_text()))
         threading.Thread(target=self._beat, daemon=True).start()
 
-    def call(self, function: Callable[_P, _R], *arguments: _P.args, **_: _P.kwargs) -> _R:
+    def call[**P, R](self, function: Callable[P, R], *arguments: P.args, **_: P.kwargs) -> R:
         """Run a function of `installer`, `on_machine` or `watch` there, with positional arguments.
 
         Raises:
@@ -116,7 +114,7 @@ class Link:
         error, result = msgspec.json.decode(self._next())
         if error:
             raise CommandError(f"{self.host}: {error}")
-        return cast("_R", msgspec.convert(result, get_type_hints(function)["return"]))
+        return cast("R", msgspec.convert(result, get_type_hints(function)["return"]))
 
     def close(self) -> None:
         """End the connection, and with it the machine's lock."""

@@ -140,9 +140,9 @@ class ClusterView:
             return {}
         try:
             return self._servers[node.name].status()
-        except (TimeoutError, ConnectionRefusedError):
+        except TimeoutError, ConnectionRefusedError:
             return {}
-        except (OSError, LedgerMQError):
+        except OSError, LedgerMQError:
             pass  # It has restarted, or needs keys or TLS that the environment lacks.
         from ledgermq.tooling.ready import connect_as  # noqa: PLC0415 (slow to import)
 
@@ -150,7 +150,7 @@ class ClusterView:
             self._servers[node.name].close()
             self._servers[node.name] = connect_as(pid)(self._direct(node))
             return self._servers[node.name].status()
-        except (OSError, LedgerMQError):
+        except OSError, LedgerMQError:
             return {}
 
     def log_end(self, node: Node) -> int | None:

@@ -4,8 +4,8 @@ import asyncio
 import logging
 import threading
 from contextlib import ExitStack, closing
-
 from typing import override
+
 from ledgermq.dashboard.drill import SLOW_MS, Drill, DrillNode, DrillState, LoadState
 from ledgermq.local.cluster import Cluster
 from ledgermq.local.cluster.layout import Node

@@ -3,11 +3,12 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
+from google.protobuf.message import Message
 from msgspec import Struct
 
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.requests import Request, parse, read_ack, read_receive
+from ledgermq.proxy.requests import parse, read_ack, read_receive
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Response
 from ledgermq.remoting.acl.needs import Need
@@ -61,7 +62,7 @@ class Method(Struct, frozen=True):
     start_batch: StartBatch | None = None
 
 
-def _method(
+def _method[Request: Message](
     request: type[Request],
     response: type[Response],
     start: Callable[[Caller, Request, Responder], None],
@@ -71,7 +72,7 @@ def _method(
     return Method(name, lambda data, _: parse(request, data), response, start, needs)
 
 
-def _in_task(
+def _in_task[Request: Message](
     handler: Callable[[Caller, Request], Awaitable[Response]],
 ) -> Callable[[Caller, Request, Responder], None]:
     """Adapt a coroutine function that returns its response."""

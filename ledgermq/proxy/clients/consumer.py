@@ -4,11 +4,10 @@ import asyncio
 import weakref
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.logger import get_logger
-from typing import override
 from ledgermq.client.consumer.pop.renewal import Held, RenewalQueue
 from ledgermq.client.consumer.pop.subscribed_names import SubscribedNames
 from ledgermq.client.subscription import Subscription
@@ -185,7 +184,7 @@ class Consumer(Client):
         await self.shared.roster.unregister(self, may_continue=end is not End.SHUTDOWN)
 
 
-def _report_lost(reference: "weakref.ref[Consumer]", name: str) -> None:
+def _report_lost(reference: weakref.ref[Consumer], name: str) -> None:
     if (client := reference()) is not None and client.streams:
         command = pb.TelemetryCommand()
         command.notify_unsubscribe_lite_command.lite_topic = name

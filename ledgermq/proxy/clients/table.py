@@ -1,7 +1,7 @@
 """The gRPC clients that are connected, or were a moment ago."""
 
 import asyncio
-from typing import Final, TypeVar
+from typing import Final
 
 from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
@@ -23,7 +23,6 @@ from .traits import Traits
 
 log = get_logger(__name__)
 
-C = TypeVar("C", bound=Client)
 
 _CHECK_S: Final = 5.0
 _MAX_STARTING: Final = 4096
@@ -112,7 +111,7 @@ class Clients:
         shared.users += 1
         return shared
 
-    def _add(self, client: C) -> C:
+    def _add[C: Client](self, client: C) -> C:
         self._by_id.setdefault((client.id, client.keys), {})[client.group] = client
         self._all[client] = None
         role = f"consumes as {client.group}" if client.group else "sends"

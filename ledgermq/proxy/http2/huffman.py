@@ -22,7 +22,7 @@ class _State(dict[int, tuple["_State", str]]):
         self._number = number
         self.may_end = number == 0
 
-    def __missing__(self, byte: int) -> tuple["_State", str]:
+    def __missing__(self, byte: int) -> tuple[_State, str]:
         number, flags, text = self._number, 0, ""
         for half in (byte >> 4, byte & 0xF):
             number, flags, symbol = HUFFMAN_TABLE[number << 4 | half]

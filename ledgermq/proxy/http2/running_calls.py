@@ -40,7 +40,7 @@ class GrpcCall(Struct, eq=False):
         task: the task of `run`; most calls have none.
     """
 
-    _calls: "RunningCalls"
+    _calls: RunningCalls
     stream: Stream
     path: str
     headers: Mapping[str, str]
@@ -168,7 +168,7 @@ class GrpcCall(Struct, eq=False):
 class GrpcBatch(Struct, eq=False):
     """A `Batch` of one connection. It counts a call's memory until `finish` or `start`."""
 
-    _calls: "RunningCalls"
+    _calls: RunningCalls
     _streams: list[Stream]
     headers: Mapping[str, str]
     remote: str

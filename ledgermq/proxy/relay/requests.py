@@ -101,7 +101,7 @@ def head_of(data: bytes) -> Head:
     """Read the head of a frame; raise FrameError if it is invalid."""
     try:
         return _decode_head(data[4 : 4 + int.from_bytes(data[:4])])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         command = frame.decode(data, frame.MAX_REQUEST_HEADER_BYTES)
         return Head(
             command.code,

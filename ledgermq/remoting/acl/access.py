@@ -75,7 +75,7 @@ class Access:
         self.admits = self.guard.fast.admits if self.guard else None
 
     @classmethod
-    def read(cls, conf: Path | None, *, enabled: bool, users: UserTable | None = None) -> "Access":
+    def read(cls, conf: Path | None, *, enabled: bool, users: UserTable | None = None) -> Access:
         """Read the rules in $ROCKETMQ_HOME/conf, or beside the configuration file `conf`.
 
         Raises:

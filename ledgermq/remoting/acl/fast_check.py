@@ -76,7 +76,7 @@ class FastCheck:
             return False
         try:
             head = decode_head(frame[4:body_at])
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return False
         fields = head.extFields
         deciding = {name: fields[name] for name in DECIDING_FIELDS if name in fields}

@@ -42,7 +42,7 @@ class Need(NamedTuple):
     kind: str = TOPIC
 
     @classmethod
-    def topic(cls, name: str, perm: int) -> "Need":
+    def topic(cls, name: str, perm: int) -> Need:
         """For a topic. A retry topic counts as its group, whose consumers also send to it."""
         if name.startswith(RETRY_PREFIX):
             perm = perm & ~Perm.PUB | Perm.SUB if perm & Perm.PUB else perm
@@ -50,7 +50,7 @@ class Need(NamedTuple):
         return cls(name, perm)
 
     @classmethod
-    def group(cls, name: str, perm: int = Perm.SUB) -> "Need":
+    def group(cls, name: str, perm: int = Perm.SUB) -> Need:
         """For a consumer group; by default, to consume as its member."""
         return cls(name, perm, GROUP)
 

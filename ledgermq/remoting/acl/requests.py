@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -30,8 +30,6 @@ from .rule_files import RuleFiles
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 
 class Place(NamedTuple):
     """What a server calls itself in the answer to 52."""
@@ -49,7 +47,7 @@ class RuleService:
         self._access = access
         self._lock = asyncio.Lock()
 
-    async def run(self, work: Callable[[RuleFiles], T]) -> T:
+    async def run[T](self, work: Callable[[RuleFiles], T]) -> T:
         """Return the result of `work`.
 
         Raises:

@@ -259,5 +259,5 @@ def _version_of(content: Mapping[str, Any]) -> dict[str, int]:
     first = listed[0] if isinstance(listed, list) and listed else {}
     try:
         return {"counter": int(first["counter"]), "timestamp": int(first["timestamp"])}
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return {"counter": 0, "timestamp": 0}

@@ -40,6 +40,8 @@ def parse_yaml(data: bytes, source: str) -> dict[str, Any]:
     try:
         for token in yaml.scan(readable, yaml.BaseLoader) if replaced else ():
             start, end = token.start_mark, token.end_mark
+            assert start
+            assert end
             check_utf8(text[start.index : end.index], source, start.line + 1)
         # Without types: a key such as 012345678 stays what it is.
         found = yaml.load(readable, yaml.BaseLoader)
@@ -51,7 +53,7 @@ def parse_yaml(data: bytes, source: str) -> dict[str, Any]:
             f"{source}{line}: not valid YAML: {problem}. Put a value with special characters in"
             " quotes"
         ) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise CallerError(f"{source}: not valid YAML") from None
     if found in (None, ""):
         return {}

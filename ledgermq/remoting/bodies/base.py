@@ -51,7 +51,7 @@ class Body(msgspec.Struct, kw_only=True, rename="camel", gc=False):
         if not cls.struct_keys and b'"$ref"' not in body:
             try:
                 return msgspec.json.decode(body, type=cls, strict=False)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 pass  # Maybe the dialect, or a client's deviation: use the slow parser.
         tree = fastjson.loads(body)
         try:

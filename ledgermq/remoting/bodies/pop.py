@@ -49,7 +49,7 @@ class BatchAckRequest(Body):
         """Decode the acks one at a time; call `check_size` first. Raises what `decode` raises."""
         try:
             parts = None if b"$" in body else msgspec.json.decode(body, type=_RawAcks).acks
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             parts = None
         if parts is None:  # fastjson's dialect, or its references
             return iter(cls.decode(body).acks)

@@ -45,7 +45,7 @@ class Header(msgspec.Struct, kw_only=True, rename="camel", gc=False):
             return cls.from_ext(command.ext)
         try:
             found: Self = _decoder(cls).decode(command.raw_ext)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             # Read it again field by field, for leniency and precise errors.
             return cls.from_ext(command.ext)
         return found

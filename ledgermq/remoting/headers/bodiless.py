@@ -1,7 +1,6 @@
 """Decodes a request without a body in one step, for the batched paths."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -9,10 +8,8 @@ from .base import Header, Int32
 
 _MAX_FRAME_BYTES = 4096
 
-H = TypeVar("H", bound=Header)
 
-
-class Bodiless(msgspec.Struct, Generic[H], gc=False):
+class Bodiless[H: Header](msgspec.Struct, gc=False):
     """The JSON header of a request, with its fields decoded."""
 
     code: int
@@ -23,7 +20,7 @@ class Bodiless(msgspec.Struct, Generic[H], gc=False):
     flag: int = 0
 
 
-def decoder_of(fields: type[H]) -> Callable[[bytes], Bodiless[H]]:
+def decoder_of[H: Header](fields: type[H]) -> Callable[[bytes], Bodiless[H]]:
     """Return the decoder for `read_bodiless` of requests with these header fields."""
     return msgspec.json.Decoder(Bodiless[fields], strict=False).decode  # type: ignore[valid-type]
 
@@ -33,7 +30,7 @@ def has_body(frame: bytes) -> bool:
     return int.from_bytes(frame[:4]) != len(frame) - 4
 
 
-def read_bodiless(
+def read_bodiless[H: Header](
     decode: Callable[[bytes], Bodiless[H]], frame: bytes, flag: int = 0
 ) -> Bodiless[H] | None:
     """Decode a request that has a JSON header with this flag, and no body; else None."""
@@ -41,6 +38,6 @@ def read_bodiless(
         return None
     try:
         request = decode(frame[4:])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return request if request.flag == flag else None

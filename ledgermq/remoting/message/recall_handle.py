@@ -35,7 +35,7 @@ class RecallHandle(NamedTuple):
         """
         try:
             version, *parts = urlsafe_b64decode(text).decode().split(" ")
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             version, parts = "", []
         if version != _VERSION or len(parts) != len(cls._fields):
             raise ValueError("it is not from the response to a send")

@@ -116,7 +116,7 @@ class Span(NamedTuple):
         """Its length."""
         return self.ended_ns - self.begun_ns
 
-    def overlaps(self, other: "Span") -> bool:
+    def overlaps(self, other: Span) -> bool:
         """Whether both have a moment in common."""
         return self.begun_ns <= other.ended_ns and other.begun_ns <= self.ended_ns
 

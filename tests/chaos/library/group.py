@@ -85,7 +85,7 @@ class Group:
                 with closing(writer):
                     writer.write(json.dumps([verb, timeout, *words]).encode() + b"\n")
                     outcome, result = json.loads(await reader.readline())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return "unknown", None
         return outcome, result
 

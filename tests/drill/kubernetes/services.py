@@ -51,7 +51,7 @@ class Services:
             if targets := self._targets.get(address):
                 far_reader, far_writer = await asyncio.open_connection(*targets[0])
                 await asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             writer.close()

@@ -40,7 +40,7 @@ class Administrator:
     The names are its own. After an error it takes new ones.
     """
 
-    def __init__(self, group: "Group", rng: Random) -> None:
+    def __init__(self, group: Group, rng: Random) -> None:
         self._group = group
         self._rng = rng
         self._client = Client(group, rng, INNER)

@@ -4,10 +4,9 @@ import asyncio
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 from unittest.mock import patch
 
-from typing import override
 from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive import local_log, open_store
 from ledgermq.broker.archive.names import Kind, parse_name
@@ -34,7 +33,7 @@ _LATE_US = 5 * S
 class SimArchive(MemoryStore):
     """The store of all members. It checks each change against the committed log."""
 
-    def __init__(self, group: "Group", patches: ExitStack) -> None:
+    def __init__(self, group: Group, patches: ExitStack) -> None:
         self._random = Random(group.seed ^ 0x6172)
         super().__init__(self._random)
         self.timeout_s = 3.0

@@ -60,7 +60,7 @@ _LOOK_US = 250 * MS
 class Carrying:
     """Runs all clients in one process, on a machine without faults; it stands in for `Traffic`."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group, self._world = group, group.world
         self._rng = rng = Random(group.seed ^ 0x63617272)
         self._process = group.world.machine("clients").boot()

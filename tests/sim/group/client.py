@@ -36,7 +36,7 @@ class Client:
         registry: handlers for the requests of brokers.
     """
 
-    def __init__(self, group: "Group", rng: Random, keys: Credentials = SHOP) -> None:
+    def __init__(self, group: Group, rng: Random, keys: Credentials = SHOP) -> None:
         """Sign with `keys` in the runs that check users."""
         self.registry = ProcessorRegistry()
         self._group = group
@@ -73,7 +73,7 @@ class Client:
 
 
 def spawn(
-    group: "Group", process: Process, coroutine: Coroutine[Any, Any, None]
+    group: Group, process: Process, coroutine: Coroutine[Any, Any, None]
 ) -> asyncio.Task[None]:
     """Start a task of the clients; its error ends the run at once."""
 
@@ -86,6 +86,6 @@ def spawn(
     return task
 
 
-def _leads(member: "Member") -> bool:
+def _leads(member: Member) -> bool:
     """Return whether a node considers itself the leader, even if it is paused."""
     return member.alive and member.replica is not None and member.replica.node.ready

@@ -29,7 +29,7 @@ _RULE = "copies_stop_no_working_group"
 class Clones:
     """One of the `WAYS`; the nodes of the group must be whole."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group, self._world = group, group.world
         self._originals = group.all
         self._nodes = Unwatched(group, _RULE)

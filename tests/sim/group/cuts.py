@@ -23,7 +23,7 @@ _ME = "me"
 _CutKey = tuple[str, int | None, int]
 
 
-def layout_store(group: "Group", node: BrokerNode) -> LayoutStore:
+def layout_store(group: Group, node: BrokerNode) -> LayoutStore:
     """Return the store through which all edits of a node's topics go."""
     return group.layouts.setdefault(node, LayoutStore(node, _ME))
 
@@ -31,7 +31,7 @@ def layout_store(group: "Group", node: BrokerNode) -> LayoutStore:
 class Cuts:
     """Changes layouts as a leader does, and checks each cut against the acknowledged sends."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._cuts: dict[_CutKey, Cut] = {}
         # The read queues of the topic when the cut was found.
@@ -43,7 +43,7 @@ class Cuts:
         # A majority without power may lose cuts, too.
         group.truth.on_cut += [self._cuts.clear, self._next_cuts.clear, self._before.clear]
 
-    def accepts(self, replica: "GroupEngine", record: OutgoingRecord) -> None:
+    def accepts(self, replica: GroupEngine, record: OutgoingRecord) -> None:
         """Record that a leader accepts a send under the layout that it has now."""
         if topic := replica.metadata.topics.get(record.topic):
             created = replica.metadata.creation_index(record.topic)
@@ -56,7 +56,7 @@ class Cuts:
             self._before[key].append((record.queue_id, result.queue_offset))
             self._check_sends(key)
 
-    async def change(self, replica: "GroupEngine", topic: str, queues: int) -> None:
+    async def change(self, replica: GroupEngine, topic: str, queues: int) -> None:
         """Change the number of queues by a cut, or finish the change of an earlier leader."""
         stored = layout_store(self._group, replica.node)
         created = replica.metadata.creation_index(topic)
@@ -81,7 +81,7 @@ class Cuts:
             await stored.edit_topic(topic, step)
         self._group.operations["layouts changed"] += 1
 
-    async def _pause(self, replica: "GroupEngine", topic: str, layout: TopicLayout) -> None:
+    async def _pause(self, replica: GroupEngine, topic: str, layout: TopicLayout) -> None:
         """Pause and resume a topic, as the change of a lite topic does; some of these count."""
         stored = layout_store(self._group, replica.node)
         is_abandoned = layouts.is_paused(layout)
@@ -92,7 +92,7 @@ class Cuts:
         await stored.resume(resume, is_abandoned=is_abandoned)
         self._group.operations["topics paused"] += 1
 
-    def _check_cut(self, replica: "GroupEngine", key: _CutKey, cut: Cut) -> None:
+    def _check_cut(self, replica: GroupEngine, key: _CutKey, cut: Cut) -> None:
         if (known := self._cuts.setdefault(key, cut)) != cut:
             raise ViolationError("cuts_stay", f"{key[0]} had {known}, and now has {cut}")
         self._queues[key] = replica.metadata.topics[key[0]].read_queue_nums

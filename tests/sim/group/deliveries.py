@@ -48,7 +48,7 @@ class Sent:
 class Deliveries:
     """The messages of a run, and the rules for their delivery and removal."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._truth = group.truth
         self._sent: dict[bytes, Sent] = {}
@@ -89,7 +89,7 @@ class Deliveries:
         levels = [message.queue_id for message in popped]
         require(levels == sorted(levels, reverse=True), "urgent_goes_first", f"a pop has {levels}")
 
-    def removes(self, leader: "Member", index: int) -> None:
+    def removes(self, leader: Member, index: int) -> None:
         """Check a leader's decision to remove the log before `index`."""
         self._group.tell(leader.name, f"removes the log before {index}")
         self._group.marks[Mark.FILES_EXPIRE] += 1
@@ -104,7 +104,7 @@ class Deliveries:
                 f"{leader.name} removes entry {index - 1} after {age_ms} ms",
             )
 
-    def _check_holds(self, leader: "Member", index: int) -> None:
+    def _check_holds(self, leader: Member, index: int) -> None:
         """Check that each unread message before `index` has a later copy, unless it is too old."""
         config, truth = leader.config, self._truth
         may_need_room = any(member.was_short_of_room for member in self._group.members.values())
@@ -117,7 +117,7 @@ class Deliveries:
                 what = f"{leader.name} removes the unread {sent} after {age_ms} ms"
                 require(is_old, "unread_messages_stay", f"{what}, at {newest[:4]}")
 
-    def skipped(self, member: "Member", place: Place) -> None:
+    def skipped(self, member: Member, place: Place) -> None:
         """Check that a node passes over no unread message; where they age, it may be too old."""
         sent = self._sent.get(place.body)
         if sent is not None and self._group.settings.carries and self._is_missing(sent):

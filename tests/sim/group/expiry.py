@@ -44,7 +44,7 @@ _TOPICS = (*TOPICS, *(s.topic for s in SUBSCRIPTIONS if s.kept))
 class Expiry:
     """Checks each committed expiry, and each deletion in the archive."""
 
-    def __init__(self, group: "Group", patches: ExitStack) -> None:
+    def __init__(self, group: Group, patches: ExitStack) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x74746C)
         self._stopped = not group.settings.expiry

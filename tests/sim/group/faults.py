@@ -30,8 +30,8 @@ _LONG_SHARE = 0.2
 class Trouble:
     """The group, the random source, and helpers for faults."""
 
-    group: "Group"
-    rng: "Random"
+    group: Group
+    rng: Random
     # True after the last fault: faults that wait for a disk call do nothing then.
     over: bool = False
     # From then on a clock may be wrong by days: all know that the last one was set.
@@ -45,14 +45,14 @@ class Trouble:
         """Run `action`, which repairs a fault, after a short or long time."""
         self.later(LONG_US if self.rng.random() < _LONG_SHARE else SHORT_US, action)
 
-    def victim(self) -> "Member":
+    def victim(self) -> Member:
         """Return a random member, in 40 % of the calls the leader."""
         leader = self.group.leader()
         if leader is not None and self.rng.random() < 0.4:
             return leader
         return self.rng.choice(self.group.all)
 
-    def alive(self) -> "Member | None":
+    def alive(self) -> Member | None:
         """Return a `victim`, or None if its process does not run."""
         member = self.victim()
         return member if member.alive else None
@@ -77,14 +77,14 @@ def _ignore(_: object) -> None:
     """Discard the result, as timers expect None."""
 
 
-def note_death(group: "Group", member: "Member") -> None:
+def note_death(group: Group, member: Member) -> None:
     """Count a crash with unsynced entries; call it before the process is killed."""
     w = member.witness
     if member.alive and member.joined and w.held.end > w.claim:
         group.marks[Mark.CRASH_BEFORE_SYNC] += 1
 
 
-def restart(t: Trouble, member: "Member") -> None:
+def restart(t: Trouble, member: Member) -> None:
     """Kill the process and start it again later."""
     note_death(t.group, member)
     t.tell(member.name, "killed")
@@ -100,7 +100,7 @@ def rejoin(t: Trouble, name: str) -> None:
     t.tell(name, "connected again")
 
 
-def widen(group: "Group", source: str, target: str) -> None:
+def widen(group: Group, source: str, target: str) -> None:
     """Remove the bandwidth limit of a link.
 
     Its connections are reset, because their queued bytes would still arrive slowly.

@@ -23,13 +23,13 @@ def power_loss(t: Trouble) -> bool:
     return True
 
 
-def lose_power(t: Trouble, member: "Member") -> None:
+def lose_power(t: Trouble, member: Member) -> None:
     """Switch a machine off, and start it again later."""
     _lose_power(t, member, t.rng.choice(list(Loss)))
     t.group.start_later(member, SOON_US)
 
 
-def _lose_power(t: Trouble, member: "Member", loss: Loss) -> None:
+def _lose_power(t: Trouble, member: Member, loss: Loss) -> None:
     note_death(t.group, member)
     t.tell(member.name, f"loses power, {loss.value}")
     if not t.group.settings.sync_flush:
@@ -104,7 +104,7 @@ def full_disk_of_leader(t: Trouble) -> bool:
     return True
 
 
-def fill(t: Trouble, member: "Member", room_bytes: int) -> Callable[[], None] | None:
+def fill(t: Trouble, member: Member, room_bytes: int) -> Callable[[], None] | None:
     """Limit the free space of a disk; return the function that frees it, None if it is full."""
     disk = member.machine.disk
     if disk.room is not None:
@@ -154,7 +154,7 @@ def rot(t: Trouble) -> bool:
     return True
 
 
-def rot_entry(t: Trouble, member: "Member") -> str:
+def rot_entry(t: Trouble, member: Member) -> str:
     """Damage an entry below the durable mark; return "" if there is none.
 
     Above the mark, a damaged last entry looks the same as an incomplete write.
@@ -196,7 +196,7 @@ def wipe(t: Trouble) -> bool:
     return True
 
 
-def give_empty_disk(group: "Group", member: "Member") -> None:
+def give_empty_disk(group: Group, member: Member) -> None:
     """Stop a node, and start it soon with an empty disk."""
     group.tell(member.name, "* gets an empty disk")
     member.hidden_damage = False

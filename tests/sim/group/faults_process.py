@@ -81,7 +81,7 @@ def flap(t: Trouble) -> bool:
     return True
 
 
-def _stutter(t: Trouble, member: "Member") -> None:
+def _stutter(t: Trouble, member: Member) -> None:
     if member.running:
         member.process.pause(t.rng.randint(20, 250) * MS)
 
@@ -120,7 +120,7 @@ def clocks_corrected(t: Trouble) -> bool:
     return True
 
 
-def _set_clock(t: Trouble, member: "Member", ahead_ms: int) -> None:
+def _set_clock(t: Trouble, member: Member, ahead_ms: int) -> None:
     machine = member.machine
     machine.step_wall(machine.right_ms + ahead_ms - machine.wall_ms())
     t.tell(member.name, f"its wall clock is {ahead_ms} ms ahead")

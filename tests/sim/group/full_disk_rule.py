@@ -17,7 +17,7 @@ _LIMIT_US = 5 * S
 class FullDiskRule:
     """Adds up the time in which the current leader should have handed over."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         # Name and term of the leader at the last check.
         self._leader: tuple[str, int] | None = None
@@ -39,7 +39,7 @@ class FullDiskRule:
                 )
 
 
-def _could_lead(member: "Member", leader: "Member") -> bool:
+def _could_lead(member: Member, leader: Member) -> bool:
     """Return whether a follower has a connection, the whole log, and disk space."""
     replica = member.replica
     if not member.running or not member.whole or replica is None:

@@ -198,13 +198,13 @@ class Group:
 
     # --- events of members --------------------------------------------------------------------
 
-    def before_step(self, name: NodeId, core: "RaftCore", event: ev.Event) -> None:
+    def before_step(self, name: NodeId, core: RaftCore, event: ev.Event) -> None:
         self.observer.before_step(name, core, event)
         if type(event) is ev.TransferRequested and not core.transferring:
             self._handing_over(self.members[name])
 
     def after_step(
-        self, name: NodeId, core: "RaftCore", event: ev.Event, effects: tuple[fx.Effect, ...]
+        self, name: NodeId, core: RaftCore, event: ev.Event, effects: tuple[fx.Effect, ...]
     ) -> None:
         story, now_us = self.story, self.world.now_us
         story.add(now_us, name, event)

@@ -30,7 +30,7 @@ async def create_users(admin: Client) -> None:
             await asyncio.sleep(0.1)
 
 
-async def intrude(group: "Group", rng: Random, topic: str) -> None:
+async def intrude(group: Group, rng: Random, topic: str) -> None:
     """Send and pull with a wrong password, and without rights, until the task is cancelled."""
     wrong = Credentials(SHOP.access_key, "guessed")
     clients = [Client(group, rng, keys) for keys in (wrong, _WITHOUT_RULES)]

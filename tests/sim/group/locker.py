@@ -35,7 +35,7 @@ def has_locks(seed: int) -> bool:
 class Locker:
     """Checks that no rival gets a held queue. Each holder has a new id, as requests can be late."""
 
-    def __init__(self, group: "Group", topic: str) -> None:
+    def __init__(self, group: Group, topic: str) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x6C6F636B)
         self._client = Client(group, self._rng)

@@ -23,7 +23,7 @@ _LOOK_US = 250 * MS
 class LoneFaults:
     """The later phases of the run check that the group has recovered from each."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._trouble = Trouble(group, Random(group.seed ^ 0x6C6F6E65))
 

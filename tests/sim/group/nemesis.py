@@ -72,7 +72,7 @@ def _has_late_answers(seed: int) -> bool:
 class Nemesis:
     """Injects a random fault every few hundred milliseconds until it is stopped."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._trouble = Trouble(group, Random(group.seed ^ 0x66617465))
         self._stopped = False

@@ -24,7 +24,7 @@ _NEAR_US = 2_000_000
 class Observer:
     """Counts marks; has no effect on the run."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         # Topic -> term of its last deletion.
         self._deleted: dict[str, int] = {}
@@ -34,7 +34,7 @@ class Observer:
         self._standing: dict[NodeId, Standing] = {}
         self.last_ack_us = -_NEAR_US
 
-    def before_step(self, name: NodeId, core: "RaftCore", event: ev.Event) -> None:
+    def before_step(self, name: NodeId, core: RaftCore, event: ev.Event) -> None:
         """Examine the event and the core before a step."""
         kind = type(event)
         if kind is ev.Received:
@@ -46,20 +46,20 @@ class Observer:
         elif kind is ev.PeerDied and core.leader == event.peer:  # type: ignore[union-attr]
             self._hinted.add(name)
 
-    def _see_ack(self, core: "RaftCore", reply: PushReply) -> None:
+    def _see_ack(self, core: RaftCore, reply: PushReply) -> None:
         progress = core._s.progress.get(reply.sender)
         late = progress is not None and reply.session < progress.session
         if late and reply.success and reply.term == core.term:
             self._group.marks[Mark.LATE_ACK] += 1
 
-    def _see_candidate(self, name: NodeId, core: "RaftCore", request: VoteRequest) -> None:
+    def _see_candidate(self, name: NodeId, core: RaftCore, request: VoteRequest) -> None:
         if not core.transferring or core.role is not Role.LEADER:
             return
         if request.sender != core._s.transfer_target and request.for_term > core.term:
             self._group.marks[Mark.TRANSFER_RACES_ELECTION] += 1
 
     def after_step(
-        self, name: NodeId, core: "RaftCore", event: ev.Event, effects: tuple[fx.Effect, ...]
+        self, name: NodeId, core: RaftCore, event: ev.Event, effects: tuple[fx.Effect, ...]
     ) -> None:
         """Examine the effects of a step."""
         group = self._group
@@ -81,7 +81,7 @@ class Observer:
             self._group.admitted(name, before)
         self._standing[name] = standing
 
-    def _see_role(self, name: NodeId, core: "RaftCore", change: fx.RoleChanged) -> None:
+    def _see_role(self, name: NodeId, core: RaftCore, change: fx.RoleChanged) -> None:
         if change.role is Role.CANDIDATE:
             stands = core._s.vote == name and not core._s.pre_voting
             if stands and name in self._hinted:

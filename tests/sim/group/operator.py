@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 class Operator:
     """Removes members and adds them again; repeats each request until it is complete."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x6F70)
         self._victim: Member | None = None
@@ -70,13 +70,13 @@ class Operator:
             self._bootstrap_if_asked()
         self._later()
 
-    def _empty_left_out_store(self, others: list["Member"]) -> None:
+    def _empty_left_out_store(self, others: list[Member]) -> None:
         """Follow the advice for a removed node whose group has replaced all other stores since."""
         for member in self._removed:
             if member.running and any(_is_left_out(member, other) for other in others):
                 give_empty_disk(self._group, member)
 
-    def _advance(self, leader: "Member") -> None:
+    def _advance(self, leader: Member) -> None:
         group = self._group
         if self._victim is None:
             if self._stopped or not all(m.whole and not m.hidden_damage for m in group.all):
@@ -90,7 +90,7 @@ class Operator:
             group.operations["members removed and added"] += 1
         self._removes = False
 
-    def _request(self, leader: "Member", name: str, removes: bool) -> str:
+    def _request(self, leader: Member, name: str, removes: bool) -> str:
         """Ask for the next step, as `mqadmin` does; return what is pending."""
         assert leader.replica is not None
         node = leader.replica.node
@@ -107,7 +107,7 @@ class Operator:
         self._group.tell("operator", f"* {name}: {pending or members}")
         return pending
 
-    def _give_all_peers(self, member: "Member") -> None:
+    def _give_all_peers(self, member: Member) -> None:
         if member.config.dleger_peers != self._peers:
             member.config = replace(member.config, dleger_peers=self._peers)
             member.end()
@@ -138,24 +138,24 @@ class Operator:
             return
 
 
-def asks_for_bootstrap(member: "Member") -> bool:
+def asks_for_bootstrap(member: Member) -> bool:
     """Return whether the node logs the advice to start it with --bootstrap."""
     if not member.running or member.replica is None:
         return False
     return member.replica.log.core.needs_operator and not member.replica.log.members.is_outdated
 
 
-def _is_left_out(member: "Member", other: "Member") -> bool:
+def _is_left_out(member: Member, other: Member) -> bool:
     own, others = member.replica.log.core.greeting, other.replica.log.core.greeting
     is_listed = member.id in other.replica.log.members.now and own.version < others.version
     return is_listed and own.is_named and own.stores.isdisjoint(others.stores)
 
 
-def _is_learner(member: "Member") -> bool:
+def _is_learner(member: Member) -> bool:
     return member.running and member.id in member.replica.log.core.group[1]
 
 
-def _log_end(member: "Member") -> tuple[int, int]:
+def _log_end(member: Member) -> tuple[int, int]:
     held = member.witness.held
     last = held.at(held.end)
     return (last.term if last is not None else -1, held.end)

@@ -31,7 +31,7 @@ class _FailedError(Exception):
 class Outliver:
     """Pulls from any node and commits nothing. It must skip no message, and repeat none."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x6F75746C)
         self._client = Client(group, self._rng, INNER)
@@ -81,13 +81,13 @@ class Outliver:
                 require(moved > offset or not knows, "begun_queues_stay_begun", what)
                 offset, has_begun = moved, has_begun or moved > 0  # retention may have run
 
-    def _knows_of_begin(self, member: "Member", name: str) -> bool:
+    def _knows_of_begin(self, member: Member, name: str) -> bool:
         """Whether the log says that the queue is begun, and a node has applied all of it."""
         truth, replica = self._group.truth.metadata, member.replica
         is_current = replica is not None and replica.metadata.applied_index >= truth.applied_index
         return is_current and bool(truth.stale_marks.of(name, name).get(""))
 
-    async def _pull(self, member: "Member", name: str, offset: int) -> RemotingCommand:
+    async def _pull(self, member: Member, name: str, offset: int) -> RemotingCommand:
         header = PullMessageRequest(
             consumer_group=name,
             topic=name,

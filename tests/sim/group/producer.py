@@ -59,7 +59,7 @@ _END_ATTEMPTS = 20
 class Producer:
     """Each operation sends its messages once, and records what the broker has promised."""
 
-    def __init__(self, group: "Group", deliveries: Deliveries, rng: Random) -> None:
+    def __init__(self, group: Group, deliveries: Deliveries, rng: Random) -> None:
         self._group = group
         self._deliveries = deliveries
         self._rng = rng

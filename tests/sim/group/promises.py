@@ -88,7 +88,7 @@ class Promises:
 
     # --- views --------------------------------------------------------------------------------
 
-    def opened(self, member: "Member", replica: "GroupEngine") -> None:
+    def opened(self, member: Member, replica: GroupEngine) -> None:
         """Check that metadata and queues of a restarted node match the committed log."""
         applied = replica.dispatcher.applied
         if applied > self._truth.end:
@@ -99,7 +99,7 @@ class Promises:
         self._truth.check_metadata(member.name, replica.metadata)
         self.check_queues(member, replica)
 
-    def check_queues(self, member: "Member", replica: "GroupEngine") -> None:
+    def check_queues(self, member: Member, replica: GroupEngine) -> None:
         """Check that every queue ends at the right offset for the node's applied index."""
         if not replica.dispatcher.serving:
             return
@@ -109,9 +109,7 @@ class Promises:
                 for queue_id in self._truth.queues_of(topic, created):
                     self._check_end(member, replica, topic, queue_id)
 
-    def _check_end(
-        self, member: "Member", replica: "GroupEngine", topic: str, queue_id: int
-    ) -> None:
+    def _check_end(self, member: Member, replica: GroupEngine, topic: str, queue_id: int) -> None:
         created = replica.metadata.creation_index(topic)
         if topic == INTERNAL_TOPIC:
             created = NONE
@@ -127,7 +125,7 @@ class Promises:
                 f" at {expected}",
             )
 
-    def applied(self, member: "Member", index: int, arrivals: Arrivals) -> None:
+    def applied(self, member: Member, index: int, arrivals: Arrivals) -> None:
         """Check a node after it has made everything up to `index` visible."""
         w, replica = member.witness, member.replica
         assert replica is not None
@@ -145,7 +143,7 @@ class Promises:
 
     # --- reads --------------------------------------------------------------------------------
 
-    def found(self, member: "Member", result: PullResult, data: bytes) -> None:
+    def found(self, member: Member, result: PullResult, data: bytes) -> None:
         """Check that the records of a read are committed, unchanged and in queue order."""
         at = 0
         for expected, unit in zip(result.offsets, result.units, strict=True):
@@ -157,7 +155,7 @@ class Promises:
                 "reads_end", f"{member.name}: next {result.next_offset} of {result.max_offset}"
             )
 
-    def skipped(self, member: "Member", topic: Incarnation, queue_id: int, offsets: range) -> None:
+    def skipped(self, member: Member, topic: Incarnation, queue_id: int, offsets: range) -> None:
         """Check that a read passes over no message that the archive must have."""
         metadata = self._truth.metadata
         state = metadata.archive
@@ -173,9 +171,7 @@ class Promises:
             what = f"{member.name} skips message {place.queue_offset} of {topic[0]}/{queue_id}"
             require(in_gap or place.index < begin, "old_reads_skip_nothing", what)
 
-    def check_record(
-        self, member: "Member", offset: int, record: bytes, queue_offset: int
-    ) -> Place:
+    def check_record(self, member: Member, offset: int, record: bytes, queue_offset: int) -> Place:
         """Check one record of a read."""
         self.read += 1
         place = self._truth.by_offset.get(offset)
@@ -206,7 +202,7 @@ class Promises:
         if newest == number:
             self._set[key] = (offset, number, self._truth.metadata.creation_index(key[1]))
 
-    def leads(self, member: "Member") -> None:
+    def leads(self, member: Member) -> None:
         """Check that a new leader has the offsets that operators have set."""
         replica = member.replica
         assert replica is not None
@@ -221,7 +217,7 @@ class Promises:
                     f"{member.name} leads; {key} was set to {offset}, it says {found}",
                 )
 
-    def handing_over(self, member: "Member") -> None:
+    def handing_over(self, member: Member) -> None:
         """Check at the start of a hand-over that the log has all offsets in the leader's memory."""
         replica = member.replica
         assert replica is not None
@@ -240,7 +236,7 @@ class Promises:
                     f"{member.name} hands over; it shows {shown} for {key}, its log says {found}",
                 )
 
-    def flushing(self, member: "Member", newest_term: int) -> None:
+    def flushing(self, member: Member, newest_term: int) -> None:
         """Record the offsets that a stopping leader must append to the log.
 
         Args:
@@ -265,7 +261,7 @@ class Promises:
                 expected[group, topic, queue_id] = (offset, number, created)
         self._flushing[member.name] = (replica.log.core.term, expected)
 
-    def flushed(self, member: "Member") -> None:
+    def flushed(self, member: Member) -> None:
         """Check before the hand-over of a stopping leader that the log has the offsets."""
         replica = member.replica
         assert replica is not None
@@ -293,7 +289,7 @@ class Promises:
             self._offsets[key] = (offset, self._told)
 
 
-def _ops_to_apply(member: "Member") -> Iterator[Op]:
+def _ops_to_apply(member: Member) -> Iterator[Op]:
     """Yield the metadata changes in a member's log that it has not applied."""
     replica, held = member.replica, member.witness.held
     assert replica is not None
@@ -304,7 +300,7 @@ def _ops_to_apply(member: "Member") -> Iterator[Op]:
             yield op
 
 
-def _deleted(member: "Member") -> set[str]:
+def _deleted(member: Member) -> set[str]:
     """Return the topics and groups that unapplied changes delete."""
     ops = _ops_to_apply(member)
     return {op.name for op in ops if isinstance(op, TopicDelete | GroupDelete)}

@@ -24,7 +24,7 @@ _POLL_MS = 2500
 class Puller:
     """Checks that each response has the committed records from the requested offset on."""
 
-    def __init__(self, group: "Group", rng: Random, topic: str, queue_id: int) -> None:
+    def __init__(self, group: Group, rng: Random, topic: str, queue_id: int) -> None:
         self._group = group
         self._rng = rng
         self._queue = topic, queue_id
@@ -39,7 +39,7 @@ class Puller:
             if self._group.archive and self._rng.random() < 0.1:
                 self._offset = self._rng.randint(0, self._offset)
 
-    async def _pull(self, member: "Member") -> None:
+    async def _pull(self, member: Member) -> None:
         header = PullMessageRequest(
             consumer_group="pulling",
             topic=self._queue[0],
@@ -61,7 +61,7 @@ class Puller:
                 self._group.skipped(member, (topic, created), queue_id, skipped)
             self._offset = skipped.stop
 
-    def _check(self, member: "Member", records: bytes, next_offset: int) -> None:
+    def _check(self, member: Member, records: bytes, next_offset: int) -> None:
         self._group.marks[Mark.PULLED] += 1
         while records:
             peek = peek_record(records)

@@ -35,7 +35,7 @@ class Backup(NamedTuple):
 class Reincarnation:
     """Takes a backup while the group runs, and restores it when the run is over."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x6261636B)
         self._backup: Backup | None = None

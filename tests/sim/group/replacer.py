@@ -18,7 +18,7 @@ WAYS = ("same address", "same id", "new id")
 _MAX_REPLACEMENTS = 3
 
 
-def take_address(group: "Group", member: Member) -> None:
+def take_address(group: Group, member: Member) -> None:
     """Route the member's address to its machine, and end the connections of others that had it."""
     net = group.world.net
     net.add(member.machine)
@@ -28,7 +28,7 @@ def take_address(group: "Group", member: Member) -> None:
                 net.reset(rival.name, other)
 
 
-def retire(group: "Group", old: Member, way: str) -> Member:
+def retire(group: Group, old: Member, way: str) -> Member:
     """Return a new machine that takes the place of `old`; it is not started."""
     number = len(group.members)
     machine = group.world.machine(f"m{number}")
@@ -62,7 +62,7 @@ def request(leader: Member, old: Member, new: Member) -> str:
 class Replacer:
     """Replaces one machine at a time; stops, pauses and cuts off former ones for a while."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x7265706C)
         self._pair: tuple[Member, Member] | None = None

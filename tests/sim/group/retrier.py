@@ -25,7 +25,7 @@ _TOPIC = "retried"
 class Retrier:
     """The rules `retries_are_stored_once` and `calls_have_own_records`."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x72657472)
         self._client = Client(group, self._rng, INNER)

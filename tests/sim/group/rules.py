@@ -246,7 +246,7 @@ class Rules:
 
     # --- commits ------------------------------------------------------------------------------
 
-    def committed(self, w: Witness, index: int, core: "RaftCore") -> None:
+    def committed(self, w: Witness, index: int, core: RaftCore) -> None:
         """Check that a commit matches those of other members and is durable on a quorum."""
         if index <= w.commit:
             raise ViolationError("commit_rises", f"{w.name} commits {index} after {w.commit}")
@@ -268,7 +268,7 @@ class Rules:
                 truth.commit(written, core.term)
         w.commit = index
 
-    def _check_quorum_holds(self, w: Witness, index: int, core: "RaftCore") -> None:
+    def _check_quorum_holds(self, w: Witness, index: int, core: RaftCore) -> None:
         """Each voter counts once, with the machine whose store the list names."""
         voters, named = core.group[0], core._s.binding.stores
         if core.bootstraps:

@@ -50,5 +50,5 @@ def _text(who: str, thing: Any) -> str:
         return f"{who}: write from {thing.first}"
     try:
         return describe(who, thing) or f"{who}: {thing}"  # type: ignore[arg-type]
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         return f"{who}: {thing}"

@@ -36,7 +36,7 @@ _DRAIN_US = 20 * S
 class Switcher:
     """Checks that each acknowledged retry arrives, unless it expires before a leader skips it."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x73776974)
         self._client = Client(group, self._rng, INNER)

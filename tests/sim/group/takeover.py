@@ -23,7 +23,7 @@ _RULE = "replaced_stores_are_fenced"
 class Takeover:
     """One of the `WAYS`; the nodes of the group must be whole."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group, self._world = group, group.world
         self._old = group.all
         Random(group.seed ^ 0x74616B65).shuffle(self._old)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from .member import Member
 
 
-def crash_in_append(member: "Member", written: float, crash: Callable[[], None]) -> None:
+def crash_in_append(member: Member, written: float, crash: Callable[[], None]) -> None:
     """Call `crash` when this share of the member's next write of several entries is done."""
     data: Any = member.replica.log.ledger.data
     write = partial(type(data).write, data)
@@ -42,7 +42,7 @@ def tear_append(t: Trouble) -> bool:
     followers = [m for m in t.group.all if m is not leader]
     victims = [m for m in t.rng.choice(([t.victim()], followers)) if m.running]
 
-    def crash(member: "Member") -> None:
+    def crash(member: Member) -> None:
         if t.over:
             return
         if t.rng.random() < 0.5 and t.group.settings.sync_flush:
@@ -58,7 +58,7 @@ def tear_append(t: Trouble) -> bool:
     return bool(victims)
 
 
-def count_dropped_appends(group: "Group", patches: ExitStack) -> None:
+def count_dropped_appends(group: Group, patches: ExitStack) -> None:
     """Mark each open append that a member drops."""
     real = Ledger.drop_open_append
 

@@ -47,7 +47,7 @@ _LOOK_US = 250 * MS
 class Traffic:
     """Runs all clients in one process, on a machine without faults."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x74726166)
         self._process = group.world.machine("clients").boot()

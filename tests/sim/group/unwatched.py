@@ -27,7 +27,7 @@ class Unwatched:
         stops: why a machine has stopped itself since its last start.
     """
 
-    def __init__(self, group: "Group", rule: str) -> None:
+    def __init__(self, group: Group, rule: str) -> None:
         self._group, self._rule = group, rule
         self.replicas: dict[Member, GroupEngine] = {}
         self.stops: dict[Member, Exception] = {}

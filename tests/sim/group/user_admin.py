@@ -45,7 +45,7 @@ def _effect(op: object) -> tuple[str, object] | None:
 class UserAdmin:
     """Each change counts the password up by one, so the log shows a lost update as a repeat."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x7573)
         self._changes: WeakKeyDictionary[BrokerNode, UserChanges] = WeakKeyDictionary()
@@ -66,7 +66,7 @@ class UserAdmin:
                 member.call(self._start_changes, member)
         self.start()
 
-    def _start_changes(self, member: "Member") -> None:
+    def _start_changes(self, member: Member) -> None:
         assert member.replica is not None
         node = member.replica.node
         changes = self._changes.setdefault(node, UserChanges(node, Access()))

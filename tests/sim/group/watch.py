@@ -29,11 +29,11 @@ _COUNTING = ev.Durable, ev.Appended
 class StepListener(Protocol):
     """Gets the events that the rules do not need."""
 
-    def before_step(self, name: NodeId, core: "RaftCore", event: ev.Event) -> None:
+    def before_step(self, name: NodeId, core: RaftCore, event: ev.Event) -> None:
         """A member is about to take a step."""
 
     def after_step(
-        self, name: NodeId, core: "RaftCore", event: ev.Event, effects: tuple[fx.Effect, ...]
+        self, name: NodeId, core: RaftCore, event: ev.Event, effects: tuple[fx.Effect, ...]
     ) -> None:
         """A member took it."""
 
@@ -51,7 +51,7 @@ class Watch:
     """Observes one replica until its process ends."""
 
     def __init__(
-        self, witness: Witness, replica: "GroupEngine", rules: Rules, listener: StepListener
+        self, witness: Witness, replica: GroupEngine, rules: Rules, listener: StepListener
     ) -> None:
         self._w = witness
         self._rules = rules

@@ -54,7 +54,7 @@ _OPERATIONS = [
 class Work:
     """Starts a random operation every few milliseconds."""
 
-    def __init__(self, group: "Group") -> None:
+    def __init__(self, group: Group) -> None:
         self._group = group
         self._rng = group.rng
         self._bodies = 0
@@ -90,16 +90,16 @@ class Work:
 
     # --- members ------------------------------------------------------------------------------
 
-    def _leader(self) -> "Member | None":
+    def _leader(self) -> Member | None:
         """Return a member that considers itself the leader; it may be an outdated one."""
         ready = [m for m in self._group.all if m.ready and not m.stopping]
         return self._rng.choice(ready) if ready else None
 
-    def _anyone(self) -> "Member | None":
+    def _anyone(self) -> Member | None:
         running = [m for m in self._group.all if m.running]
         return self._rng.choice(running) if running else None
 
-    def _spawn(self, member: "Member", coroutine: Coroutine[Any, Any, object]) -> None:
+    def _spawn(self, member: Member, coroutine: Coroutine[Any, Any, object]) -> None:
         async def quiet() -> None:
             try:
                 await coroutine
@@ -139,7 +139,7 @@ class Work:
             born_host=_BORN_HOST,
         )
 
-    def _queue(self, replica: "GroupEngine") -> tuple[str, int] | None:
+    def _queue(self, replica: GroupEngine) -> tuple[str, int] | None:
         topics = [t for t in TOPICS if t in replica.metadata.topics]
         if not topics:
             return None
@@ -165,11 +165,11 @@ class Work:
         if records:
             self._send_all(member, records)
 
-    def send_one(self, member: "Member", topic: str, queue_id: int) -> None:
+    def send_one(self, member: Member, topic: str, queue_id: int) -> None:
         """Send one message."""
         self._send(member, self.record(topic, queue_id))
 
-    def _send(self, member: "Member", record: OutgoingRecord) -> None:
+    def _send(self, member: Member, record: OutgoingRecord) -> None:
         replica = member.replica
         assert replica is not None
         self._count("sends")
@@ -181,7 +181,7 @@ class Work:
 
         member.call(replica.node.append, record, done)
 
-    def _send_all(self, member: "Member", records: list[OutgoingRecord]) -> None:
+    def _send_all(self, member: Member, records: list[OutgoingRecord]) -> None:
         """Append messages that are stored completely or not at all."""
         assert member.replica is not None
         self._count("batches")
@@ -225,7 +225,7 @@ class Work:
         member.call(member.replica.node.append, held, done)
 
     def _answered(
-        self, records: list[OutgoingRecord], results: "list[AppendResult | PeerError]"
+        self, records: list[OutgoingRecord], results: list[AppendResult | PeerError]
     ) -> None:
         """Check the answers; errors end the run, because the node would only log them."""
         group = self._group
@@ -345,7 +345,7 @@ class Work:
             key = (self._rng.choice(GROUPS), *place)
             self._spawn(member, self.set_to(replica, key, offset))
 
-    async def set_to(self, replica: "GroupEngine", key: tuple[str, str, int], offset: int) -> None:
+    async def set_to(self, replica: GroupEngine, key: tuple[str, str, int], offset: int) -> None:
         """Set an offset, and record the answer."""
         promises = self._group.promises
         number = promises.told(key, offset)
@@ -372,7 +372,7 @@ class Work:
         self._count("reads")
         self._spawn(member, self.read_at(member, *place, wanted))
 
-    async def read_at(self, member: "Member", topic: str, queue_id: int, wanted: int) -> int:
+    async def read_at(self, member: Member, topic: str, queue_id: int, wanted: int) -> int:
         """Read and check messages from `wanted` on; return the offset for the next read."""
         replica = member.replica
         assert replica is not None
@@ -407,14 +407,14 @@ class Work:
             self._group.fail(e)
         return found.next_offset
 
-    def _count_old_read(self, member: "Member") -> None:
+    def _count_old_read(self, member: Member) -> None:
         if self._group.archive:
             self._count("reads from the archive")
         elif not member.ready:
             self._group.marks[Mark.CARRIED_READ] += 1
 
     def _check_skip(
-        self, member: "Member", topic: str, created: int | None, queue_id: int, offsets: range
+        self, member: Member, topic: str, created: int | None, queue_id: int, offsets: range
     ) -> None:
         group = self._group
         if created is not None and not group.rules.void:

@@ -36,7 +36,7 @@ class Worker:
 
     def __init__(
         self,
-        group: "Group",
+        group: Group,
         rng: Random,
         to: Subscription,
         forward: Callable[[], Awaitable[bool]] | None = None,
@@ -125,7 +125,7 @@ class Worker:
         return True
 
 
-async def read_unread(group: "Group", member: "Member", topic: str, rng: Random) -> None:
+async def read_unread(group: Group, member: Member, topic: str, rng: Random) -> None:
     """Read a queue at a node, from its first offset on; `Work` checks the bytes and any skip."""
     work, queue_id, offset = Work(group), rng.randrange(QUEUES), 0
     for _ in range(3):

@@ -40,7 +40,7 @@ class Scope(NamedTuple):
         part = f", part {self.part} of {self.parts}" * (self.parts > 1)
         return f"{self.size} voters, {self.change}, {faults}{part}"
 
-    def split(self) -> list["Scope"]:
+    def split(self) -> list[Scope]:
         """Return the parts of this scope."""
         parts = _PARTS.get(self[:3], 1)
         return [self._replace(part=part, parts=parts) for part in range(1, parts + 1)]

@@ -17,9 +17,9 @@ class Dial:
 
     def __init__(
         self,
-        process: "Process",
+        process: Process,
         future: asyncio.Future[SimTransport],
-        machine: "Machine",
+        machine: Machine,
         address: tuple[str, int],
     ) -> None:
         self.process = process
@@ -59,7 +59,7 @@ class Listener:
     """A listening socket, as `create_server` returns it."""
 
     def __init__(
-        self, process: "Process", factory: Callable[[], Any], address: tuple[str, int]
+        self, process: Process, factory: Callable[[], Any], address: tuple[str, int]
     ) -> None:
         self.process = process
         self.factory = factory
@@ -67,7 +67,7 @@ class Listener:
         self.open = True
 
     @property
-    def sockets(self) -> "tuple[Listener, ...]":
+    def sockets(self) -> tuple[Listener, ...]:
         """The socket, from which callers read the port; () after `close`."""
         return (self,) if self.open else ()
 

@@ -26,7 +26,7 @@ def is_control(data: bytes) -> bool:
         return False
 
 
-def mangle(data: bytes, net: "SimNet") -> bytes:
+def mangle(data: bytes, net: SimNet) -> bytes:
     """Remove or repeat some frames of a write."""
     random = net.world.random
     parts: list[bytes] = []

@@ -79,7 +79,7 @@ class Image:
         else:
             self.write(op.offset, op.data)
 
-    def copy(self) -> "Image":
+    def copy(self) -> Image:
         """Return a copy."""
         other = Image()
         other.data[:] = self.data

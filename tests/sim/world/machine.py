@@ -28,7 +28,7 @@ class Machine:
         clock_changes: number of changes of the rate and of restarts of the machine.
     """
 
-    def __init__(self, world: "World", name: str, host: str) -> None:
+    def __init__(self, world: World, name: str, host: str) -> None:
         self.world = world
         self.name = name
         self.host = host

@@ -58,7 +58,7 @@ class SimNet:
         counts: number of events, by name.
     """
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.world = world
         self.split_chance = 0.05
         self.window = 1 << 20
@@ -77,11 +77,11 @@ class SimNet:
 
     # --- links ----------------------------------------------------------------------------------
 
-    def add(self, machine: "Machine") -> None:
+    def add(self, machine: Machine) -> None:
         """Connect a machine."""
         self._hosts[machine.host] = machine
 
-    def remove(self, machine: "Machine") -> None:
+    def remove(self, machine: Machine) -> None:
         """Release a machine's address, before it takes another one."""
         del self._hosts[machine.host]
 
@@ -168,7 +168,7 @@ class SimNet:
         process = self.world.machines[machine].process
         return [] if process is None else [t for t in process.connections if t.link.target == other]
 
-    def process_died(self, process: "Process", *, quietly: bool) -> None:
+    def process_died(self, process: Process, *, quietly: bool) -> None:
         """Close the connections of a dead process; `quietly`: its peers get no notice."""
         for key in [k for k, v in self._listeners.items() if v.process is process]:
             self._listeners.pop(key).open = False
@@ -182,7 +182,7 @@ class SimNet:
     # --- listening ------------------------------------------------------------------------------
 
     def listen(
-        self, process: "Process", factory: Callable[[], Any], host: str | None, port: int
+        self, process: Process, factory: Callable[[], Any], host: str | None, port: int
     ) -> Listener:
         """Listen on a port; 0 selects a free one.
 
@@ -209,7 +209,7 @@ class SimNet:
         self._last_port += 1
         return self._last_port
 
-    def resolve(self, process: "Process", host: str | None) -> "Machine":
+    def resolve(self, process: Process, host: str | None) -> Machine:
         """Return the machine with this address.
 
         Raises:
@@ -223,7 +223,7 @@ class SimNet:
     # --- dialling -------------------------------------------------------------------------------
 
     async def dial(
-        self, process: "Process", factory: Callable[[], Any], host: str, port: int
+        self, process: Process, factory: Callable[[], Any], host: str, port: int
     ) -> tuple[SimTransport, Any]:
         """Open a connection, as `create_connection` does.
 

@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from greenlet import getcurrent
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from .sim_executor import Job
     from .transport import SimTransport
 
-T = TypeVar("T")
 
 # Minimum duration of a turn of the loop, and the random addition.
 _TURN_US = 5
@@ -47,7 +46,7 @@ class Process:
         connections: its ends of connections, used as an ordered set.
     """
 
-    def __init__(self, machine: "Machine", life: int) -> None:
+    def __init__(self, machine: Machine, life: int) -> None:
         self.machine = machine
         self.world = machine.world
         self.name = f"{machine.name}#{life}"
@@ -96,7 +95,7 @@ class Process:
 
     # --- running code in it ---------------------------------------------------------------------
 
-    def call(self, fn: Callable[..., T], *args: Any) -> T:
+    def call[T](self, fn: Callable[..., T], *args: Any) -> T:
         """Run `fn` inside the process, now, between two turns of its loop.
 
         Raises:
@@ -113,7 +112,7 @@ class Process:
         finally:
             _set_running_loop(outer)
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task in the process; an unhandled exception ends the run."""
         if not self.running:
             coroutine.close()

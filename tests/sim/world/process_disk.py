@@ -28,7 +28,7 @@ class ProcessDisk:
     can_ask_cache = True
     gather_cached = gather_cached
 
-    def __init__(self, process: "Process", disk: "SimDisk") -> None:
+    def __init__(self, process: Process, disk: SimDisk) -> None:
         self._process = process
         self._disk = disk
         self._files: dict[int, Inode] = {}

@@ -40,7 +40,7 @@ class SimDisk:
         copies: how often all its files were replaced by copies.
     """
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.world = world
         self.names = Names()
         self.number = self.copies = 0

@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Executor, Future
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
@@ -15,22 +15,20 @@ from .process_disk import Killed
 if TYPE_CHECKING:
     from .process import Process
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 # Time until a thread starts a job: minimum and random addition.
 _START_US = 10
 _START_SPREAD_US = 90
 
 
-class Job(Future[T]):
+class Job[T](Future[T]):
     """One call in a thread, and the future of its result.
 
     Everything else continues during its disk calls. If the result is requested earlier, the job
     runs to its end at once, as a real loop would block.
     """
 
-    def __init__(self, executor: "SimExecutor", fn: Callable[[], T]) -> None:
+    def __init__(self, executor: SimExecutor, fn: Callable[[], T]) -> None:
         # Skip the constructor of the base class: its locks are for real threads, and slow.
         self._executor = executor
         self._process = executor.process
@@ -135,7 +133,7 @@ class Job(Future[T]):
         try:
             if fn is not None:
                 self._value = fn()
-        except (Killed, GreenletExit):
+        except Killed, GreenletExit:
             pass
         except BaseException as e:  # noqa: BLE001 - as a thread pool does
             self._error = e
@@ -168,7 +166,7 @@ class Job(Future[T]):
 class SimExecutor(Executor):
     """A pool of simulated threads of one process, as `Host.threads` returns it."""
 
-    def __init__(self, process: "Process", count: int, name: str) -> None:
+    def __init__(self, process: Process, count: int, name: str) -> None:
         self.process = process
         self.name = name
         self._count = count
@@ -177,7 +175,7 @@ class SimExecutor(Executor):
         self._shut = False
         process.executors.append(self)
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
         """Run a function in a thread as soon as one is free."""
         if self._shut:
             raise RuntimeError("cannot schedule new futures after shutdown")
@@ -194,13 +192,13 @@ class SimExecutor(Executor):
         self._active.append(job)
         job.plan(_START_US + int(self.process.world.random() * _START_SPREAD_US))
 
-    def ended(self, job: "Job[Any]") -> None:
+    def ended(self, job: Job[Any]) -> None:
         """Start the next job in the thread of an ended one."""
         self._active.remove(job)
         if self._queue:
             self._begin()
 
-    def forget(self, job: "Job[Any]") -> None:
+    def forget(self, job: Job[Any]) -> None:
         """Remove a cancelled job."""
         if job in self._queue:
             self._queue.remove(job)
@@ -209,7 +207,7 @@ class SimExecutor(Executor):
             if self._queue:
                 self._begin()
 
-    def finish(self, job: "Job[Any]") -> None:
+    def finish(self, job: Job[Any]) -> None:
         """Run a job, and earlier jobs of its thread, to their end now."""
         process = self.process
         if getcurrent() is not process.main:
@@ -243,7 +241,7 @@ class SimExecutor(Executor):
 class SimWorker(Worker):
     """A simulated thread, as `Host.worker` returns it."""
 
-    def __init__(self, process: "Process", name: str) -> None:
+    def __init__(self, process: Process, name: str) -> None:
         self._pool = SimExecutor(process, 1, name)
         self._last: Job[None] | None = None
 

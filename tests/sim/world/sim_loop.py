@@ -8,7 +8,7 @@ import socket
 import weakref
 from collections.abc import Callable, Coroutine, Generator
 from math import ceil
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ledgermq.base import budget
 
@@ -17,7 +17,6 @@ from .sim_executor import SimExecutor
 if TYPE_CHECKING:
     from .process import Process
 
-T = TypeVar("T")
 _Context = contextvars.Context | None
 
 _DEFAULT_THREADS = 8
@@ -65,7 +64,7 @@ class SimBudget(budget.Budget):
 class SimLoop(asyncio.AbstractEventLoop):
     """The event loop of a process; calls have no effect after the process was killed."""
 
-    def __init__(self, process: "Process") -> None:
+    def __init__(self, process: Process) -> None:
         self._process = process
         self._world = process.world
         self._machine = process.machine
@@ -144,7 +143,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         """Create a C future."""
         return asyncio.Future(loop=self)
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Coroutine[Any, Any, T] | Generator[Any, None, T],
         *,
@@ -177,7 +176,7 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     # --- threads --------------------------------------------------------------------------------
 
-    def run_in_executor(  # type: ignore[override]
+    def run_in_executor[T](  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run a function in a simulated thread; reject executors with real threads."""

@@ -31,12 +31,12 @@ class SimTransport(asyncio.Transport):
         is_stalled: a proxy acknowledges what this end sends, and passes nothing on.
     """
 
-    peer: "SimTransport"
+    peer: SimTransport
 
     def __init__(
         self,
-        process: "Process",
-        link: "Link",
+        process: Process,
+        link: Link,
         local: tuple[str, int],
         remote: tuple[str, int],
     ) -> None:
@@ -77,7 +77,7 @@ class SimTransport(asyncio.Transport):
 
     # --- opening --------------------------------------------------------------------------------
 
-    def join(self, peer: "SimTransport", answer_us: int) -> None:
+    def join(self, peer: SimTransport, answer_us: int) -> None:
         """Connect the two ends; bytes reach this one only after the answer to its SYN."""
         self.peer, peer.peer = peer, self
         peer._last_us = answer_us

@@ -59,7 +59,7 @@ class World:
         self._failure: BaseException | None = None
         self.net = SimNet(self)
 
-    def machine(self, name: str) -> "Machine":
+    def machine(self, name: str) -> Machine:
         """Create a machine that is switched on and has no process."""
         from .machine import Machine
 

@@ -131,7 +131,7 @@ class FakeServer:
 class FakeNameServer(FakeServer):
     """Returns the routes of a cluster."""
 
-    def __init__(self, cluster: "FakeCluster") -> None:
+    def __init__(self, cluster: FakeCluster) -> None:
         super().__init__()
         self._cluster = cluster
         self._handlers = {RequestCode.GET_ROUTEINFO_BY_TOPIC: self._route}
@@ -200,7 +200,7 @@ class FakeGroup:
 class FakeBroker(FakeServer):
     """One node of a group; `FakeCluster.leaders` decides whether it leads."""
 
-    def __init__(self, cluster: "FakeCluster", group: FakeGroup) -> None:
+    def __init__(self, cluster: FakeCluster, group: FakeGroup) -> None:
         super().__init__()
         self.group = group
         self.max_hold_s = 0.3
@@ -440,7 +440,7 @@ class FakeCluster:
         self.name_servers: list[FakeNameServer] = []
 
     @classmethod
-    async def open(cls, *groups: str, nodes: int = 1, name_servers: int = 1) -> "FakeCluster":
+    async def open(cls, *groups: str, nodes: int = 1, name_servers: int = 1) -> FakeCluster:
         """Start everything; the first node of each group leads."""
         self = cls()
         for _ in range(name_servers):

@@ -19,10 +19,10 @@ class Watched:
     def __init__(self) -> None:
         self.left: list[bool] = []
 
-    def __iter__(self) -> "Watcher":
+    def __iter__(self) -> Watcher:
         return Watcher(self.left, sys._getframe(1).f_code)
 
-    def __aiter__(self) -> "Watcher":
+    def __aiter__(self) -> Watcher:
         return Watcher(self.left, sys._getframe(1).f_code)
 
 
@@ -32,7 +32,7 @@ class Watcher:
         self._loop_code = loop_code
         self._last = 1000
 
-    def __iter__(self) -> "Watcher":
+    def __iter__(self) -> Watcher:
         return self
 
     def __next__(self) -> int:

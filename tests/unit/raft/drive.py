@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from ledgermq.dledger.ids import NodeId, RaftConfig, Standing
 from ledgermq.dledger.raft.core import RaftCore
@@ -27,7 +27,6 @@ from ledgermq.dledger.raft.messages import (
     VoteRequest,
 )
 
-T = TypeVar("T")
 N0, N1, N2, N3, N4 = (NodeId(f"n{i}") for i in range(5))
 
 
@@ -62,11 +61,11 @@ class Member:
         """The next tick, when it is due."""
         return self.tick(max(0, self.core.deadline_ms - self.now_ms))
 
-    def all(self, kind: type[T]) -> list[T]:
+    def all[T](self, kind: type[T]) -> list[T]:
         """Effects of one kind in the last step."""
         return [e for e in self.effects if isinstance(e, kind)]
 
-    def sent(self, kind: type[T], to: NodeId | None = None) -> list[T]:
+    def sent[T](self, kind: type[T], to: NodeId | None = None) -> list[T]:
         """Messages of one kind sent in the last step, pushes included."""
         return [
             message

@@ -309,7 +309,8 @@ def test_refuses_a_decompression_bomb(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("sys_flag", "module", "advice"), [(0x101, "lz4.frame", r"ledgermq\[lz4\]"), (0x201, "compression.zstd", "built with zstd")]
+    ("sys_flag", "module", "advice"),
+    [(0x101, "lz4.frame", r"ledgermq\[lz4\]"), (0x201, "compression.zstd", "built with zstd")],
 )
 def test_error_names_the_missing_library(
     sys_flag: int, module: str, advice: str, monkeypatch: pytest.MonkeyPatch

@@ -82,7 +82,7 @@ def read_certificate(file: Path, *, is_chain: bool = True) -> Certificate | None
         bodies = certificates_in(file.read_bytes())[: None if is_chain else 1]
         times = filter(None, map(_VALIDITY.search, bodies))
         chain = [Certificate(file, _time(found[1]), _time(found[2])) for found in times]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return min(chain, key=lambda one: (not one.warning(), one.end), default=None)
 

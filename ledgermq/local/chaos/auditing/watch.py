@@ -218,7 +218,7 @@ class Watch:
         steady = [each for each in groups if each.steady_ns > since_ns]
         return bool(steady) and all(each in steady or not each.backlog for each in groups)
 
-    def without_history(self) -> "Watch":
+    def without_history(self) -> Watch:
         """Return a copy for which redeliveries and injected copies are unfinished messages too."""
         copy = Watch()
         with self.lock:

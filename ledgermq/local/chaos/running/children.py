@@ -166,7 +166,7 @@ def _has_members(group: int) -> bool:
     """Whether a process of a process group runs. In a container, orphans may stay zombies."""
     try:
         os.killpg(group, 0)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     for pid in psutil.pids():
         with suppress(ProcessLookupError, PermissionError):

@@ -190,7 +190,7 @@ def _run_program(
     service: Service,
     aim: Aim,
     program: ProgramRecord,
-    faults: "Future[None]",
+    faults: Future[None],
 ) -> None:
     """Run the program; end it at the time limit, after Ctrl-C, and when the run has failed."""
     own_group = plan.is_service or plan.time_limit_s is not None
@@ -233,7 +233,7 @@ def _finish_service(
         program.exit_code, program.was_stopped = INTERRUPTED, False
 
 
-def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
+def _await_recovery(record: RunRecord, faults: Future[None]) -> str:
     """Wait for a leader that acknowledges, since a deposed one lacks messages; else say why not."""
     # The send in flight may have been stored before the end of the last fault.
     enough = len(record.answers_ns) + 2
@@ -260,7 +260,7 @@ def _audit(env: Mapping[str, str], watch: Watch, record: RunRecord, calls: list[
         return Audit(incomplete=[_AUDIT_INTERRUPTED])
 
 
-def _violations(plan: Plan, program: ProgramRecord, faults: "Future[None]") -> list[str]:
+def _violations(plan: Plan, program: ProgramRecord, faults: Future[None]) -> list[str]:
     """Return what was wrong at the end; the program was ended if it was the group."""
     try:
         faults.result()

@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from ledgermq.local.chaos.auditing.audit import read_backlog
 from ledgermq.local.chaos.auditing.traffic import Traffic, Unanswered
@@ -13,8 +12,6 @@ from ledgermq.tooling.report.record import Audit, CommandRecord, Exit, RunRecord
 
 from .children import Child
 from .workers import Worker
-
-_Found = TypeVar("_Found")
 
 _POLL_S = 0.05
 _JOIN_S = 10.0
@@ -42,9 +39,9 @@ class Service:
         """Whether a worker has ended the run."""
         return any(worker.record.has_failed for worker in self._workers)
 
-    def wait(
-        self, look: Callable[[], _Found | None], timeout_s: float, pause_s: float = _POLL_S
-    ) -> _Found | None:
+    def wait[Found](
+        self, look: Callable[[], Found | None], timeout_s: float, pause_s: float = _POLL_S
+    ) -> Found | None:
         """Return the first value of `look`; None after the timeout, or when a worker has failed."""
         end_s = time.monotonic() + timeout_s
         while not self.has_failed:

@@ -36,7 +36,7 @@ class Worker:
         self._start_ns = 0
         self._restarts = 0
 
-    def __enter__(self) -> "Worker":
+    def __enter__(self) -> Worker:
         self._start()
         return self
 

@@ -89,7 +89,7 @@ class Client(Producer):
                 self.halves.add(body)
                 for _ in range(self._random.choice((0, 1, 1, 1, 2))):
                     await self.end(await self._leader(), half, outcome)
-            except (LedgerMQError, AssertionError):
+            except LedgerMQError, AssertionError:
                 continue
 
     async def stay_connected(self) -> None:
@@ -97,7 +97,7 @@ class Client(Producer):
         while True:
             try:
                 await self.connect(await self._leader())
-            except (LedgerMQError, AssertionError):
+            except LedgerMQError, AssertionError:
                 continue
             await asyncio.sleep(0.3)
 

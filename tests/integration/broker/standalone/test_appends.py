@@ -26,7 +26,7 @@ def outgoing(body: bytes = b"x", properties: bytes = b"", topic: str = "T") -> O
 
 def sending(
     broker: StandaloneBroker, body: bytes = b"x", **more: Any
-) -> "asyncio.Task[RemotingCommand]":
+) -> asyncio.Task[RemotingCommand]:
     return asyncio.create_task(broker.ask(send_request("T", body, **more)))
 
 

@@ -165,7 +165,7 @@ def test_own_address_is_an_ipv4_address() -> None:
 def test_own_address_without_a_route(monkeypatch: pytest.MonkeyPatch) -> None:
     class Unreachable:
         def __init__(self, *_: object) -> None: ...
-        def __enter__(self) -> "Unreachable":
+        def __enter__(self) -> Unreachable:
             return self
 
         def __exit__(self, *_: object) -> None: ...
