@@ -16,6 +16,7 @@ from random import Random
 from typing import Any
 
 from ledgermq.base.clock import lease_ms, wall_ms
+from ledgermq.base.tasks import shielded
 
 from .disk import Disk, OsDisk
 from .worker import Worker
@@ -87,7 +88,7 @@ async def finish_in_thread[T](threads: Executor, function: Callable[..., T], *ar
     """
     work = asyncio.get_running_loop().run_in_executor(threads, function, *args)
     try:
-        return await asyncio.shield(work)
+        return await shielded(work)
     except asyncio.CancelledError:
         await asyncio.wait([work])
         if not work.cancelled() and (error := work.exception()) is not None:

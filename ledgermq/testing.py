@@ -30,6 +30,7 @@ from functools import partial
 from typing import Any, overload
 
 from ledgermq import Consumer, ConsumerStats, SimpleConsumer, sync
+from ledgermq.base.tasks import shielded
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.client.arguments import to_seconds
 from ledgermq.client.profile import profile_ignored
@@ -392,7 +393,7 @@ class cluster:
     async def __aenter__(self) -> Cluster:
         start = asyncio.create_task(asyncio.to_thread(self.__enter__))
         try:
-            return Cluster(await asyncio.shield(start))
+            return Cluster(await shielded(start))
         except asyncio.CancelledError:
             await asyncio.wait([start])
             self.__exit__()

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sized
 from typing import Any, Final, cast
 
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, shielded
 from ledgermq.broker.log.history import ArchiveReadError
 
 from .format import DamagedObjectError
@@ -57,7 +57,7 @@ class Downloads:
             if len(self._pending) >= _MAX_PENDING:
                 raise ArchiveReadError(f"{_MAX_PENDING} reads wait for the archive; try again")
             self._start(key, download)
-        result: T | str = await asyncio.shield(self._pending[key])
+        result: T | str = await shielded(self._pending[key])
         if isinstance(result, str):
             raise ArchiveReadError(result)
         return result

@@ -9,7 +9,7 @@ from typing import Any, Protocol, override
 
 from ledgermq.base.errors import LedgerMQError, PeerError, StorageError
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.tasks import Tasks
+from ledgermq.base.tasks import Tasks, shielded
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
 from ledgermq.broker.log.node import BrokerNode, busy
@@ -223,7 +223,7 @@ class StandaloneNode(BrokerNode):
         self._require_ready()
         self._deleting[name] += 1
         # A deletion that has begun is finished even if the client disconnects.
-        await asyncio.shield(self._begin(self._delete_topic(name, holders)))
+        await shielded(self._begin(self._delete_topic(name, holders)))
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that `settle` waits for."""
@@ -348,7 +348,7 @@ class StandaloneNode(BrokerNode):
         # The buffer shows them at once. When it is written, the whole table is saved.
         for key, offset in offsets.items():
             self._offsets.put(*key, offset)
-        await asyncio.shield(self._begin(self._put_offsets(offsets)))
+        await shielded(self._begin(self._put_offsets(offsets)))
 
     async def _put_offsets(self, offsets: FlatOffsets) -> None:
         await self._apply_synced(OffsetsPut(offsets=nested(offsets)))

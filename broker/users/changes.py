@@ -12,6 +12,7 @@ from functools import partial
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.log_once import LogOnce
+from ledgermq.base.tasks import shielded
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state.parts.users import UserMerge
 from ledgermq.broker.state.user_records import (
@@ -63,7 +64,7 @@ class UserChanges:
         """
         task = asyncio.ensure_future(self._change(name, edit, by_super, stamp))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        await asyncio.shield(task)
+        await shielded(task)
 
     async def _change(self, name: str, edit: Edit, by_super: bool, stamp: NextStamp) -> None:
         async with self._lock:

@@ -10,7 +10,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.look_up import slow_look_ups
 from ledgermq.base.shared_tasks import SharedTasks
-from ledgermq.base.tasks import current_task_cancelled
+from ledgermq.base.tasks import current_task_cancelled, shielded
 from ledgermq.client.errors import (
     BrokerRefused,
     ClientClosed,
@@ -407,7 +407,7 @@ async def _await_shared[T](task: asyncio.Task[T]) -> T:
         ClientClosed: the task was cancelled by `Routes.close`.
     """
     try:
-        return await asyncio.shield(task)
+        return await shielded(task)
     except asyncio.CancelledError:
         if current_task_cancelled():
             raise

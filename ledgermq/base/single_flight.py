@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from .tasks import shielded
+
 
 class SingleFlight[T]:
     """Runs the work once at a time; callers that arrive before a run starts share its result."""
@@ -22,7 +24,7 @@ class SingleFlight[T]:
         if self._next is None:
             self._next = asyncio.create_task(self._run_after(self._running))
         # A cancelled caller must not cancel the run: others may wait for it.
-        return await asyncio.shield(self._next)
+        return await shielded(self._next)
 
     async def _run_after(self, running: asyncio.Task[T] | None) -> T:
         if running is not None:

@@ -33,6 +33,30 @@ async def cancel_all(*tasks: asyncio.Future[Any] | None) -> None:
     await asyncio.gather(*running, return_exceptions=True)
 
 
+def shielded[T](work: Awaitable[T]) -> asyncio.Future[T]:
+    """Return a future with the outcome of `work`; its cancellation does not cancel the work.
+
+    `asyncio.shield` would then log each failure of the work, also one that its owner handles.
+    """
+    inner = asyncio.ensure_future(work)
+    if inner.done():
+        return inner
+    outer: asyncio.Future[T] = inner.get_loop().create_future()
+
+    def pass_on(_: object) -> None:
+        error = None if inner.cancelled() else inner.exception()
+        if inner.cancelled() or outer.done():
+            outer.cancel()
+        elif error is None:
+            outer.set_result(inner.result())
+        else:
+            outer.set_exception(error)
+
+    inner.add_done_callback(pass_on)
+    outer.add_done_callback(lambda _: inner.remove_done_callback(pass_on))
+    return outer
+
+
 async def wait_up_to(timeout_s: float | None, work: Awaitable[object]) -> None:
     """Wait for `work`, and cancel it after the timeout."""
     try:

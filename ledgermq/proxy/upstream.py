@@ -4,7 +4,7 @@ import asyncio
 from typing import Final, NamedTuple
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, shielded
 from ledgermq.client.errors import NameServerUnreachable
 from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.routing.instance import Instance
@@ -62,7 +62,7 @@ class Upstream:
                 left_ms = max(deadline_ms - mono_ms(), 1)
                 self._opening = asyncio.get_running_loop().create_task(self._start(left_ms))
             try:
-                await asyncio.shield(self._opening)
+                await shielded(self._opening)
             except NameServerUnreachable:
                 # The attempt of another call may have had a shorter timeout than this one.
                 if is_own or mono_ms() >= deadline_ms:

@@ -12,7 +12,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.base.single_flight import SingleFlight
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, shielded
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
@@ -98,7 +98,7 @@ class UserCache:
                 raise Rejection(Code.TOO_MANY_REQUESTS, "too many users are being looked up")
             task = self._lookups[name] = asyncio.create_task(self._look_up(name))
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        await asyncio.shield(self._lookups[name])
+        await shielded(self._lookups[name])
 
     async def _look_up(self, name: str) -> None:
         try:

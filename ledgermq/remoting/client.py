@@ -13,7 +13,7 @@ from ledgermq.base.net.look_up import ips_of, slow_look_ups, split_name
 from ledgermq.base.net.loopback_hosts import host_to_dial
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.shared_tasks import SharedTasks
-from ledgermq.base.tasks import current_task_cancelled
+from ledgermq.base.tasks import current_task_cancelled, shielded
 
 from . import frame
 from .command import RemotingCommand
@@ -73,7 +73,7 @@ class RemotingClient:
         )
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                return await asyncio.shield(opening)
+                return await shielded(opening)
         except TimeoutError as e:
             note = slow_look_ups([address], timeout_ms)
             raise ConnectError(address, f"no connection within {timeout_ms} ms{note}") from e

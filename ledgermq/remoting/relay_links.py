@@ -1,6 +1,5 @@
 """Opens *links*: connections on which a relay or a name server passes a client's requests on."""
 
-import asyncio
 from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from ledgermq.base.budget import Budget
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.shared_tasks import SharedTasks
+from ledgermq.base.tasks import shielded
 from ledgermq.remoting.client import open_connection
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, next_opaque, request
@@ -137,7 +137,7 @@ class LinkPool:
         if link is None or link.closed:
             opening = self._opening.running(address)
             opening = opening or self._opening.start(address, self._open(address, group))
-            link = await asyncio.shield(opening)
+            link = await shielded(opening)
         own = copy(command)
         own.opaque, own.flag = next_opaque(), 0
         return await link.request(own, timeout_ms)

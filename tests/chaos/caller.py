@@ -8,6 +8,7 @@ import asyncio
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import ConnectError, LedgerMQError
+from ledgermq.base.tasks import shielded
 from ledgermq.client.routing.failure import classify_outcome
 from ledgermq.remoting.acl.credentials import find_credentials
 from ledgermq.remoting.bodies.route import TopicRouteData
@@ -61,7 +62,7 @@ class Caller:
                 self._look_after_s = now_s + _PERIOD_S
             if self._leader:
                 return self._leader
-            await asyncio.shield(self._search)
+            await shielded(self._search)
 
     def doubt(self, address: str) -> None:
         """Query the leader again, because this address refused a request."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
+from ledgermq.base.tasks import shielded
 from ledgermq.local.chaos.catalogue import faults_network
 from ledgermq.local.chaos.catalogue.nemesis import Nemesis
 from ledgermq.local.chaos.running.terms import noting_terms
@@ -178,7 +179,7 @@ async def _in_thread(nemesis: Nemesis, plan: Plan, tell: Callable[[str], None]) 
     """Run the nemesis in a thread; if this task is cancelled, wait for the repair."""
     work = asyncio.create_task(asyncio.to_thread(nemesis.run, plan.faults, plan.calm_s, tell))
     try:
-        await asyncio.shield(work)
+        await shielded(work)
     except asyncio.CancelledError:
         nemesis.halt.set()
         await asyncio.wait([work])

@@ -54,8 +54,7 @@ def require_tools() -> None:
     missing = [tool for tool in ("java", "javac", "mvn") if shutil.which(tool) is None]
     if missing:
         raise JavaMissingError(
-            f"not on the PATH: {', '.join(missing)}; install a JDK (11 or newer) and Maven,"
-            " for example: apt install openjdk-17-jdk-headless maven"
+            f"not on the PATH: {', '.join(missing)}; install JDK 25 and Maven 3.10"
         )
 
 

@@ -8,6 +8,7 @@ consumer pulls or pops.
 import asyncio
 from typing import Any
 
+from ledgermq.base.tasks import shielded
 from ledgermq.client.consumer.handler import Handler
 
 from .handler_tasks import HandlerTasks, Run
@@ -54,7 +55,7 @@ class Runner:
         self.work.inbox.instance.check()
         await self.wait_for(HandlerTasks(self.work, handler, concurrency))
         if self._lingering is not None:
-            await asyncio.shield(self._lingering)
+            await shielded(self._lingering)
 
     async def wait_for(self, run: Run) -> None:
         """Wait until the consumer is closed or a worker has failed."""

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, Self
 
+from ledgermq.base.tasks import shielded
+
 
 class Fault:
     """A fault that lasts until `end` or `heal`; as a context manager, until its block ends.
@@ -40,7 +42,7 @@ class AsyncFault:
     async def _cause(self, cause: Callable[[], Fault]) -> None:
         thread = asyncio.create_task(asyncio.to_thread(cause))
         try:
-            self._fault = await asyncio.shield(thread)
+            self._fault = await shielded(thread)
         except asyncio.CancelledError:
             await asyncio.to_thread((await thread).end)
             raise

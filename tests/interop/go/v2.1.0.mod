@@ -1,6 +1,6 @@
 module ledgermq/tests/interop/go
 
-go 1.22
+go 1.27
 
 require github.com/apache/rocketmq-client-go/v2 v2.1.0
 

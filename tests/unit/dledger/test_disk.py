@@ -92,7 +92,7 @@ def test_failed_cached_read_raises(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     def preadv(*_: Any) -> int:
         raise OSError(number, "")
 
-    monkeypatch.setattr(os, "preadv", preadv)
+    monkeypatch.setattr("ledgermq.dledger.disk._read_nowait", preadv)
     number = errno.EIO
     with pytest.raises(OSError, match=str(errno.EIO)):
         disk.pread_cached(fd, 10, 0)

@@ -195,13 +195,13 @@ def test_read_nowait_returns_none_if_it_would_block(
             raise got
         return int(got)
 
-    monkeypatch.setattr(os, "preadv", preadv)
+    monkeypatch.setattr("ledgermq.dledger.disk._read_nowait", preadv)
     for _ in range(2):
         assert s.read_nowait(0, 6) is expected
     s.close()
 
 
-@pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="not on this system")
+@pytest.mark.skipif(find_read() is None, reason="not on this system")
 def test_read_nowait_returns_recent_writes(tmp_path: Path) -> None:
     s = Segments(tmp_path, SIZE)
     s.write(7, b"abc")

@@ -11,6 +11,7 @@ import pytest
 
 from ledgermq import Producer
 from ledgermq.base.errors import StorageError
+from ledgermq.base.tasks import shielded
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group import dispatch, keeper
 from ledgermq.broker.group.dispatch import DispatchCallbacks, Dispatcher
@@ -404,7 +405,7 @@ async def test_a_gap_in_queue_offsets_stops_the_node(tmp_path: Path) -> None:
         app.node.pending.next_offsets["T", 0] = 5
         command = send_request("T")
         asking = asyncio.create_task(group.ask(app, command))
-        reason = await asyncio.wait_for(asyncio.shield(app.failed), 5)
+        reason = await asyncio.wait_for(shielded(app.failed), 5)
         assert isinstance(reason, StorageError)
         assert "queue T/0 continues at 1, the record says 5" in str(reason)
         assert "Keep this store" in str(reason)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.tasks import shielded
 from ledgermq.dledger.errors import StorageError
 from tests.support import until
 from tests.support.brokers import Brokers
@@ -21,7 +22,7 @@ async def test_a_queue_offset_that_is_not_the_next_stops_the_node(
         app = await group.leader()
         app.node.pending.next_offsets["T", 0] = wrong
         asking = asyncio.create_task(group.ask(app, send_request("T")))
-        reason = await asyncio.wait_for(asyncio.shield(app.failed), 5)
+        reason = await asyncio.wait_for(shielded(app.failed), 5)
         assert isinstance(reason, StorageError)
         assert f"queue T/0 continues at 1, the record says {wrong}" in str(reason)
         assert (await asking).code != 0

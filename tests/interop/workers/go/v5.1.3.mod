@@ -1,6 +1,6 @@
 module ledgermq/tests/interop/workers/go
 
-go 1.25.0
+go 1.27
 
 require github.com/apache/rocketmq-clients/golang/v5 v5.1.3
 
