@@ -6,9 +6,9 @@ caught outside the loop. Without this module, either the message would come agai
 `break`, or that of a caught exception would be lost.
 
 CPython releases the iterator of a loop at the instruction that ends the loop, and the loop's frame
-shows this instruction: POP_TOP, which cannot raise, for `break` and `return`; FOR_ITER if a wrapper
-such as `islice` has ended; else the one that raised. Only such evidence acknowledges a message.
-Without it the message comes again, which consumers must tolerate anyway.
+shows this instruction: POP_TOP, which cannot raise, for `break` and `return`; FOR_ITER, or the
+POP_ITER at its target, if a wrapper such as `islice` has ended; else the one that raised. Only such
+evidence acknowledges a message. Without it the message comes again, which consumers must tolerate.
 """
 
 import dis
@@ -18,7 +18,7 @@ from enum import Enum, auto
 from itertools import takewhile
 from types import CodeType, FrameType
 
-_POP_TOP, _FOR_ITER = dis.opmap["POP_TOP"], dis.opmap["FOR_ITER"]
+_POP_TOP, _FOR_ITER, _POP_ITER = (dis.opmap[name] for name in ("POP_TOP", "FOR_ITER", "POP_ITER"))
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _ASSIGNING = ("STORE_FAST", "STORE_NAME", "STORE_DEREF", "UNPACK_", "EXTENDED_ARG")
 
@@ -43,7 +43,7 @@ def outcome_of(message: object, loop_code: CodeType) -> Outcome:
     """
     frame = sys._getframe(2)
     instruction = frame.f_code.co_code[frame.f_lasti] if frame.f_lasti >= 0 else None
-    if instruction == _FOR_ITER:
+    if instruction in {_FOR_ITER, _POP_ITER}:
         # The wrapper may also have raised or dropped the message, as `map` and `takewhile` can.
         return Outcome.FINISHED if _is_loop_variable(message, frame) else Outcome.UNKNOWN
     if frame.f_code is not loop_code:
@@ -54,8 +54,12 @@ def outcome_of(message: object, loop_code: CodeType) -> Outcome:
 
 
 def _is_loop_variable(message: object, frame: FrameType) -> bool:
-    """Whether the `for` loop that asks for its next item has run its body with `message`."""
-    following = (i for i in dis.get_instructions(frame.f_code) if i.offset > frame.f_lasti)
+    """Whether the `for` loop that ends at this instruction has run its body with `message`."""
+    following = dis.get_instructions(frame.f_code)
+    for i in following:
+        # The target of FOR_ITER is the instruction before POP_ITER.
+        if i.opcode == _FOR_ITER and frame.f_lasti in {i.offset, i.argval + 2}:
+            break
     for store in takewhile(lambda i: i.opname.startswith(_ASSIGNING), following):
         # One instruction can have two names.
         names = store.argval if isinstance(store.argval, tuple) else (store.argval,)

@@ -26,6 +26,7 @@ async def test_idle_checks_and_the_time_until_it_gives_up(monkeypatch, fault):
     monkeypatch.setattr(silence, "asyncio", SimpleNamespace(sleep=sleep))
     monkeypatch.setattr(silence, "mono_ms", lambda: checks[-1])
     connection = Mock(
+        has_calls=True,
         last_activity_ms=0,
         unacknowledged_ms=lambda: checks[-1] - fault_ms if has_failed("host") else None,
         oldest_call_ms=lambda _: fault_ms if has_failed("broker") else None,
@@ -44,7 +45,9 @@ async def test_idle_checks_and_the_time_until_it_gives_up(monkeypatch, fault):
 
 @pytest.mark.parametrize("leads", [True, False])
 def test_broker_with_a_full_buffer_is_left_once_it_is_replaced(leads):
-    connection = Mock(last_activity_ms=0, unacknowledged_ms=lambda: 0, oldest_call_ms=lambda _: 0)
+    connection = Mock(
+        has_calls=True, last_activity_ms=0, unacknowledged_ms=lambda: 0, oldest_call_ms=lambda _: 0
+    )
     transport = Mock(connections=lambda: [("b:1", connection)])
     routes = Mock(is_master=lambda _: leads, congested=set())
     routes.name_servers.known = ()
