@@ -392,5 +392,6 @@ class StandaloneNode(BrokerNode):
     async def settle(self) -> None:
         """Wait for the running deletions and saves."""
         self._offsets.clear()
-        while self._saving:
-            await asyncio.gather(*self._saving, return_exceptions=True)
+        # An ended task stays there until the loop runs again, and `gather` would not let it run.
+        while running := [task for task in self._saving if not task.done()]:
+            await asyncio.gather(*running, return_exceptions=True)

@@ -13,6 +13,8 @@ from ledgermq.client.producer.compressor import STEP_BYTES, Compressor
 
 async def test_sends_keep_their_order_while_a_thread_compresses(monkeypatch):
     def noting(out, compress):
+        if len(out.body) >= STEP_BYTES:
+            is_cancelled.wait(10)
         threads[len(out.body)] = threading.current_thread()
         compress_outgoing(out, compress)
 
@@ -20,12 +22,13 @@ async def test_sends_keep_their_order_while_a_thread_compresses(monkeypatch):
         await line.compress(out := prepare(Message("T", b"x" * size), "i"), compress=True)
         sent.append(len(zlib.decompress(out.body) if out.sys_flag else out.body))
 
-    line, threads, sent = Compressor(), {}, []
+    line, threads, sent, is_cancelled = Compressor(), {}, [], threading.Event()
     monkeypatch.setattr(compressor, "compress_outgoing", noting)
     sizes = [1, 8 * STEP_BYTES, 2, STEP_BYTES - 1, 3 * STEP_BYTES, STEP_BYTES, 3]
     tasks = [asyncio.create_task(send(size)) for size in sizes]
     await asyncio.sleep(0)
     tasks[4].cancel()
+    is_cancelled.set()
     await asyncio.wait(tasks)
     assert sent == sizes[:4] + sizes[5:]
     assert line.in_line == 0

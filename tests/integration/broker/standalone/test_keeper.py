@@ -381,3 +381,13 @@ async def test_kill_after_the_removal_of_files_loses_nothing(tmp_path: Path) -> 
         shutil.rmtree(broker.folder / "snapshot")
         await broker.restart(kill=True)
         assert broker.app.reader.min_offset("T", 0) == low
+
+
+async def test_a_master_settles_just_after_a_save_has_ended(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        node = broker.app.node
+        saving = node._begin(asyncio.sleep(0))
+        while not saving.done():  # noqa: ASYNC110 (the task's callbacks must not have run yet)
+            await asyncio.sleep(0)
+        assert saving in list(node._saving)
+        await node.settle()
