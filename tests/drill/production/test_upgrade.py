@@ -8,12 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.drill.hosts import run
 from tests.drill.production.site import MACHINES, MARKS, OPERATOR, Site, build_wheel, step
 from tests.interop import jvm
 from tests.support import releases, wait_until
 
 pytestmark = MARKS
 
+SYSTEMS_PYTHON = "/usr/bin/python3"
 SECOND_GROUP = """
 cd /etc/ledgermq
 sed 's/RaftNode00/RaftNode01/; s/:20911/:20921/g; s/=5557/=5567/; s|mq/broker/|mq/second/|' \\
@@ -83,7 +85,9 @@ print(*(message.body.decode() for message in messages))
 def old_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     source, folder = (tmp_path_factory.mktemp(name) for name in ("source", "old"))
     releases.extract(releases.RELEASES[-1], source)
-    build_wheel(source, folder, "--no-deps")
+    # The last release may run on an older Python than this one needs.
+    run(SYSTEMS_PYTHON, "-m", "venv", source / "venv")
+    build_wheel(source, folder, python=source / "venv/bin/python")
     return folder
 
 
@@ -117,7 +121,7 @@ def await_sends(logs: list[Path]) -> None:
 def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, libraries, site):
     for address in (OPERATOR, *MACHINES):
         shutil.copytree(old_wheel, site.host(address).root / "old")
-        site.install(address, "/opt/ledgermq-1", "/old")
+        site.install(address, "/opt/ledgermq-1", "/old", SYSTEMS_PYTHON)
     site.type(f"/opt/ledgermq-1/bin/ledgermq init prod {' '.join(MACHINES)}")
     for number, address in enumerate(MACHINES):
         bundle = f"n{number}.bundle"
