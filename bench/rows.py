@@ -30,7 +30,7 @@ NATS, NATS_SYNC, NATS_SECURED = "nats", "nats-sync", "nats-secured"
 
 _LEAN_BARS = {"64x1": 1.2, "1x64": 1.8, "1x1": 0.9}
 _FLEET_BARS = {
-    "fleet-few-grpc-cpu": 4.0, "fleet-medium-grpc-cpu": 3.5, "fleet-medium-grpc-rate": 0.33,
+    "fleet-medium-grpc-cpu": 3.5, "fleet-medium-grpc-rate": 0.33,
     "fleet-medium-grpc-1k-p50": 4.0, "fleet-medium-grpc-1k-p99": 2.0,
 }  # fmt: skip
 # Messages/s sent for measuring the latency of pops.

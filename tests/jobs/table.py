@@ -249,6 +249,8 @@ def _without_processes(tests: Tests) -> Iterator[Job]:
         env = _PURE if name.startswith("pure/") else {}
         return Job(name, command, Load.ALONE, env=env, is_core=is_core)
 
+    counts = _python("bench.counts")
+    yield Job("counts", counts, Load.WAITS, ["cc", "valgrind", "ip"], is_core=True)
     yield Job("site", _python("docgen", "--check"), Load.WAITS, is_core=True)
     yield Job("releases", _python("pytest", "-q", *_OF_ALL_RELEASES), Load.WAITS, is_core=True)
     folders = defaultdict[str, list[str]](list)
