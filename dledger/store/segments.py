@@ -13,6 +13,7 @@ from concurrent.futures import Executor
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from itertools import islice
 from pathlib import Path
+from typing import TypeVar
 
 from ledgermq.base.net.open_files import file_limit
 from ledgermq.dledger.disk import Disk, OsDisk, Ranges, ensure_folder
@@ -31,6 +32,7 @@ _KEPT_OPEN = 64
 # The files of a log take one in so many of the descriptors that the process may have.
 OPEN_SHARE = 8
 
+T = TypeVar("T")
 Freeing = Callable[[int], AbstractContextManager[object]]
 
 
@@ -101,9 +103,8 @@ class Segments:
             for name in found:
                 self._open(folder / name, repair_size=repair_size)
             for base in self._bases - self.whole:
-                with translated_errors(self.path_of(base), "write"), self._file(base) as fd:
-                    if fd is not None:
-                        self.disk.truncate(fd, segment_bytes)
+                with translated_errors(self.path_of(base), "write"):
+                    self._on_file(base, self.disk.truncate, segment_bytes)
         except BaseException:
             self.close()
             raise
@@ -135,16 +136,15 @@ class Segments:
                 self.disk.close(old_fd)
         return fd
 
-    @contextmanager
-    def _file(self, base: int) -> Iterator[int | None]:
-        """Yield the descriptor of a file, or None if there is no such file. May run in a thread."""
+    def _on_file(self, base: int, call: Callable[..., T], *args: int) -> T | None:
+        """Call with a file's descriptor and `args`; None without the file. May run in a thread."""
         self._in_use.append(base)
         fd, own = self._fds.get(base), None
         try:
             if fd is None and base in self._bases:
                 with suppress(FileNotFoundError):  # it was removed a moment ago
                     fd = own = self.disk.open(self.path_of(base))
-            yield fd
+            return None if fd is None else call(fd, *args)
         finally:
             self._in_use.remove(base)
             if own is not None:
@@ -242,8 +242,8 @@ class Segments:
         base = pos - pos % self.segment_bytes
         end = base + self.segment_bytes
         while pos < end:
-            with translated_errors(self.path_of(base), "open"), self._file(base) as fd:
-                data = None if fd is None else self.disk.next_data(fd, pos - base)
+            with translated_errors(self.path_of(base), "open"):
+                data = self._on_file(base, self.disk.next_data, pos - base)
             if data is None:
                 return
             pos = base + data
@@ -337,9 +337,7 @@ class Segments:
             StorageError: see `sync`.
         """
         try:
-            with self._file(pos - pos % self.segment_bytes) as fd:
-                if fd is not None:
-                    self.disk.fdatasync(fd)
+            self._on_file(pos - pos % self.segment_bytes, self.disk.fdatasync)
         except OSError as e:
             raise self._note_failure(e, self.path_of(pos), "fdatasync") from e
 
@@ -358,8 +356,7 @@ class Segments:
         offset = pos % self.segment_bytes
         size = min(size, self.segment_bytes - offset)
         try:
-            with self._file(pos - offset) as fd:
-                return b"" if fd is None else self.disk.pread(fd, size, offset)
+            return self._on_file(pos - offset, self.disk.pread, size, offset) or b""
         except OSError as e:
             raise storage_error(e, self.path_of(pos), f"read at {pos}") from e
 

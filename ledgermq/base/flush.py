@@ -24,7 +24,7 @@ def flush_to_disk(fd: int, *, data_only: bool = False) -> None:
     Raises:
         OSError: the data may be lost.
     """
-    if full_fsync := getattr(fcntl, "F_FULLFSYNC", None):
+    if full_fsync := vars(fcntl).get("F_FULLFSYNC"):  # `getattr` would build an error each time
         try:
             fcntl.fcntl(fd, full_fsync)
         except OSError as e:
