@@ -2,6 +2,9 @@
 
     python -m bench.counts
     python -m bench.counts --baseline HEAD~1 sends send_many
+    python -m bench.counts --scale 5 pop_plain pop_retry grpc_retry
+
+Without names it counts the main paths, which are those up to `entry`.
 
 The exit status is 1 if a path has grown by over 3 % in all processes together, unless the changelog
 names that cost. Compare only runs with the same paths and scale, which decide what periodic jobs
@@ -17,11 +20,11 @@ import click
 from tests.support.cluster import ROOT
 from tests.support.releases import RELEASES, ReleaseMissingError
 
-from . import paths, report, runs
+from . import features, paths, report, runs
 
 
 @click.command(help=__doc__)
-@click.argument("names", nargs=-1, type=click.Choice(paths.MAIN))
+@click.argument("names", nargs=-1, type=click.Choice([*paths.MAIN, *features.OF_GROUP]))
 @click.option("--baseline", default=RELEASES[-1], metavar="COMMIT", help="[default: last release]")
 @click.option("--scale", default=1.0, show_default=True, help="Multiplies the numbers of messages.")
 @click.option("--top", default=4, show_default=True, help="Functions to name for each process.")

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Iterable
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -60,26 +61,39 @@ class GrpcClients:
             calls.append(self._producer.call("SendMessage", request))
         return [sent.entries[0] for sent in await _responses(_pb.SendMessageResponse, calls)]
 
-    async def receive(self) -> list[Any]:
+    async def commit(self, sent: Iterable[Any]) -> None:
+        """Commit the transactions of these results."""
+        end = partial(_pb.EndTransactionRequest, topic=self._named, resolution=1)
+        ends = (end(message_id=one.message_id, transaction_id=one.transaction_id) for one in sent)
+        calls = [self._producer.call("EndTransaction", request) for request in ends]
+        await _responses(_pb.EndTransactionResponse, calls)
+
+    async def receive(self, wait_s: int = 20) -> list[Any]:
         """Return the system properties of up to `IN_FLIGHT` messages."""
         request = _pb.ReceiveMessageRequest(
             group=self._named, message_queue=self._queue, filter_expression=self._filter,
             batch_size=IN_FLIGHT, invisible_duration={"seconds": 30},
-            long_polling_timeout={"seconds": 20}, attempt_id=f"{next(_ids):036}",
+            long_polling_timeout={"seconds": wait_s}, attempt_id=f"{next(_ids):036}",
         )  # fmt: skip
         parts = await self._consumer.call("ReceiveMessage", request)
         found = (_pb.ReceiveMessageResponse.FromString(p).message.system_properties for p in parts)
         return [message for message in found if message.receipt_handle]
 
-    async def drain(self, total: int) -> None:
-        """Receive messages, and acknowledge each with a call of its own."""
+    async def drain(self, total: int, retry_s: float = 0) -> None:
+        """Receive and acknowledge messages; with `retry_s`, each first delivery fails."""
+        named, call = {"group": self._named, "topic": self._named}, self._consumer.call
         while total > 0:
-            calls = []
+            acks, retries = [], []
             for got in await self.receive():
                 entry = {"message_id": got.message_id, "receipt_handle": got.receipt_handle}
-                ack = _pb.AckMessageRequest(group=self._named, topic=self._named, entries=[entry])
-                calls.append(self._consumer.call("AckMessage", ack))
-            total -= len(await _responses(_pb.AckMessageResponse, calls))
+                if retry_s and got.delivery_attempt == 1:
+                    delay = {"invisible_duration": {"nanos": int(retry_s * 1e9)}}
+                    retry = _pb.ChangeInvisibleDurationRequest(**named, **entry, **delay)
+                    retries.append(call("ChangeInvisibleDuration", retry))
+                else:
+                    acks.append(call("AckMessage", _pb.AckMessageRequest(**named, entries=[entry])))
+            total -= len(await _responses(_pb.AckMessageResponse, acks))
+            await _responses(_pb.ChangeInvisibleDurationResponse, retries)
 
 
 async def _responses(kind: Any, calls: Iterable[Awaitable[list[bytes]]]) -> list[Any]:

@@ -56,7 +56,8 @@ class Channel(asyncio.Protocol):
         """Return the encoded responses; of the stream `Telemetry`, only the first one."""
         stream, self._stream = self._stream, self._stream + 2
         headers = {
-            ":authority": self._authority, ":path": f"/apache.rocketmq.v2.MessagingService/{method}",
+            ":authority": self._authority,
+            ":path": f"/apache.rocketmq.v2.MessagingService/{method}",
             "content-type": "application/grpc", "te": "trailers", "x-mq-language": "JAVA",
             "x-mq-protocol": "v2", "x-mq-client-version": "5.2.0", "x-mq-namespace": "",
             "x-mq-date-time": "20270115T080000Z", "x-mq-request-id": f"{stream:036}",

@@ -73,5 +73,6 @@ def unexplained(old: Counts, new: Counts, changelog: str) -> Iterator[str]:
         if ratio > max(MAX_GROWTH, 1 + int(named[1]) / 100 if named else 0):
             yield (
                 f"The path {path} takes {ratio - 1:.1%} more instructions. Make it cheaper, or name"
-                f' the cost in the newest section of CHANGELOG.md: "N% more instructions (`{path}`)"'
+                " the cost in the newest section of CHANGELOG.md:"
+                f' "N% more instructions (`{path}`)"'
             )

@@ -91,7 +91,7 @@ def _run(checkout: Path, shim: Path, unit: str, scale: float, names: Sequence[st
         *(_CALLGRIND if unit == "instructions" else ()),
         *(sys.executable, "-P", "-m", f"{__package__}.counted", folder, unit, str(scale), *names),
     )
-    subprocess.run(command, cwd=folder, check=True, timeout=_TIMEOUT_S)
+    subprocess.run([*map(str, command)], cwd=folder, check=True, timeout=_TIMEOUT_S)
     return folder
 
 

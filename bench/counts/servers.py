@@ -1,4 +1,4 @@
-"""Starts the servers of a count, each in a loop of the world. The ports are in its own namespace."""
+"""Starts the servers of a count, each in a loop of the world. Its namespace has all ports."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Event loops that run in lock step on the virtual clock of shim.c, and the counts of their work."""
+"""Event loops that run in lock step on the virtual clock of shim.c, and their counts."""
 
 import asyncio
 import ctypes
@@ -115,7 +115,7 @@ class World:
             self._between_rounds.append(action)
         await asyncio.sleep(0)
 
-    def _functions(self, messages: float) -> dict[str, Counter[str]]:
+    def _functions(self, messages: float) -> dict[str, dict[str, float]]:
         """Return the bytecodes per message, by role and function."""
         found = {role: Counter[str]() for role in ROLES}
         table = (ctypes.c_longlong * (_SLOT_WORDS * _SLOTS)).in_dll(self.shim, "table")
@@ -124,8 +124,8 @@ class World:
             if code and (file := Path(code.co_filename)).parent != Path(__file__).parent:
                 at = _SLOT_WORDS * slot
                 for role, count in zip(ROLES, table[at + 1 : at + _SLOT_WORDS], strict=True):
-                    found[role][f"{file.name}:{code.co_qualname}"] += count / messages
-        return {role: +own for role, own in found.items()}
+                    found[role][f"{file.name}:{code.co_qualname}"] += count
+        return {role: {f: n / messages for f, n in own.items() if n} for role, own in found.items()}
 
 
 def remove_threads() -> None:
