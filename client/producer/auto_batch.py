@@ -52,7 +52,8 @@ class AutoBatcher:
             alone: do not put the message into a batch.
         """
         if alone or out.sys_flag or len(out.body) >= COMPRESS_FROM_BYTES:
-            self.flush()
+            if self._pending:
+                self.flush()
             self._send_one(out, settle)
             return
         self._pending.append((out, settle))
@@ -85,7 +86,7 @@ class AutoBatcher:
 
         self._sent += 1
         build = partial(send_request, self._group, out)
-        Delivery(self._sender, out.topic, build, self._timeout_ms, done, key=out.key).start()
+        Delivery(self._sender, out.topic, build, self._timeout_ms, done, None, out.key).start()
 
     def _send_batch(self, batch: list[tuple[Outgoing, Settle]]) -> None:
         def done(outcome: Outcome) -> None:

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
+from functools import lru_cache
 from zlib import crc32
 
 from ledgermq.client.outgoing import Outgoing
@@ -12,6 +13,16 @@ from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.key_queues import jump_hash, queue_of_key
 from ledgermq.remoting.message import java_hash
 from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
+
+
+def _queue_of(topic: str, writable: tuple[tuple[str, int], ...], key: str) -> MessageQueue | None:
+    found = queue_of_key(key, dict(writable))
+    return MessageQueue(topic, *found) if found else None
+
+
+# Keys recur, and their hashes take a tenth of a send. This cache takes at most about 3 MB.
+_recent_queue_of = lru_cache(maxsize=4096)(_queue_of)
+_MAX_CACHED_KEY_CHARS = 128
 
 
 class TopicRoute:
@@ -27,6 +38,7 @@ class TopicRoute:
         keyed_queues: the write queues, and those of groups that are down, whose keys must wait.
         mark: identifies these; see `layout_mark`.
         is_spread: they are in several broker groups.
+        masters: the address of each leader, by broker name.
         all_masters: the addresses of the leaders; empty if a group has none.
     """
 
@@ -41,16 +53,20 @@ class TopicRoute:
         absent: tuple[MessageQueue, ...] = (),
     ) -> None:
         self.topic = topic
-        self.brokers = brokers
         self.write_queues = write_queues
         self.read_queues = read_queues
         self.provisional = provisional
         self.lacks_group = bool(absent)
         self.keyed_queues = tuple(sorted(write_queues + absent)) if absent else write_queues
-        self._writable = Counter(queue.broker_name for queue in self.keyed_queues)
-        self.mark = layout_mark(self._writable)
-        self.is_spread = len(self._writable) > 1
-        self.all_masters = _all_masters(brokers)
+        writable = Counter(queue.broker_name for queue in self.keyed_queues)
+        self._writable, self.mark = tuple(writable.items()), layout_mark(writable)
+        self.is_spread = len(writable) > 1
+        self._set_brokers(brokers)
+
+    def _set_brokers(self, brokers: Mapping[str, Mapping[int, str]]) -> None:
+        self.brokers = brokers
+        self.masters = {name: ids[LEADER_ID] for name, ids in brokers.items() if LEADER_ID in ids}
+        self.all_masters = [*self.masters.values()] if len(self.masters) == len(brokers) else []
 
     @classmethod
     def from_data(
@@ -91,13 +107,12 @@ class TopicRoute:
     def with_nodes(self, nodes: Mapping[str, Mapping[int, str]]) -> TopicRoute:
         """Return a copy in which some broker groups have other addresses."""
         route = copy(self)
-        route.brokers = {**self.brokers, **nodes}
-        route.all_masters = _all_masters(route.brokers)
+        route._set_brokers({**self.brokers, **nodes})
         return route
 
     def master(self, broker_name: str) -> str | None:
         """Return the address of the group's leader, or None if it has none."""
-        return self.brokers.get(broker_name, {}).get(LEADER_ID)
+        return self.masters.get(broker_name)
 
     def queue_of(self, key: str) -> MessageQueue | None:
         """Return the queue for all messages with this key; None if the topic cannot be written.
@@ -105,8 +120,8 @@ class TopicRoute:
         It depends on the key and the queues only, not on the leaders. If a topic with n queues gets
         another one, one key in n + 1 moves there; all other keys stay.
         """
-        found = queue_of_key(key, self._writable)
-        return MessageQueue(self.topic, *found) if found else None
+        find = _recent_queue_of if len(key) <= _MAX_CACHED_KEY_CHARS else _queue_of
+        return find(self.topic, self._writable, key)
 
     def queue_of_group(self, message_group: str) -> MessageQueue | None:
         """Like `queue_of`, for a gRPC message group: as RocketMQ's own proxy chooses the queue."""
@@ -148,11 +163,6 @@ class TopicRoute:
         )
 
 
-def _all_masters(brokers: Mapping[str, Mapping[int, str]]) -> list[str]:
-    masters = [ids[LEADER_ID] for ids in brokers.values() if LEADER_ID in ids]
-    return masters if len(masters) == len(brokers) else []
-
-
 class QueuePicker:
     """Chooses the queue for each send, round robin."""
 
@@ -189,6 +199,12 @@ class QueuePicker:
             fallback = fallback or queue
         self._next += 1
         return fallback
+
+    def pick_next(self, route: TopicRoute) -> MessageQueue | None:
+        """`pick`, if all groups have leaders and none is avoided."""
+        queues, turn = route.write_queues, self._next
+        self._next = turn + 1
+        return queues[turn % len(queues)] if queues else None
 
     def pick_all(
         self, route: TopicRoute, outs: Sequence[Outgoing], suspect: Callable[[str], bool]

@@ -247,6 +247,10 @@ class Routes:
         self._suspects.pop(address, None)  # a thread with a `BlockingLink` may do this too
         return False
 
+    def avoids_any(self) -> bool:
+        """Return False if `is_avoided` is false for every address."""
+        return bool(self.congested or self._suspects or self._silent)
+
     def is_avoided(self, address: str) -> bool:
         """Return whether a send that can use another broker should do so."""
         return address in self.congested or self.is_suspect(address)

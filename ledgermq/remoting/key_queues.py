@@ -3,18 +3,20 @@
 from collections.abc import Mapping
 from hashlib import blake2b
 
+# A copy is cheaper than a new one.
+_EMPTY_HASH = blake2b(digest_size=8)
+
 
 def queue_of_key(key: str, queues: Mapping[str, int]) -> tuple[str, int] | None:
     """Return the broker name and queue id of a key, given the write queues of each broker name."""
-    scores = {name: _hash(f"{name}\0{key}") for name, count in queues.items() if count}
-    if not scores:
-        return None
-    name = max(scores, key=scores.__getitem__)
-    return name, jump_hash(scores[name], queues[name])
-
-
-def _hash(text: str) -> int:
-    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest())
+    best, best_name = b"", ""
+    for name, count in queues.items():
+        if count:
+            hasher = _EMPTY_HASH.copy()
+            hasher.update(f"{name}\0{key}".encode())
+            if (score := hasher.digest()) > best:
+                best, best_name = score, name
+    return (best_name, jump_hash(int.from_bytes(best), queues[best_name])) if best else None
 
 
 def jump_hash(key: int, buckets: int) -> int:
@@ -25,6 +27,6 @@ def jump_hash(key: int, buckets: int) -> int:
     bucket, following = 0, 0
     while following < buckets:
         bucket = following
-        key = (key * 2862933555777941757 + 1) % (1 << 64)
+        key = (key * 2862933555777941757 + 1) & 0xFFFF_FFFF_FFFF_FFFF
         following = int((bucket + 1) * (1 << 31) / ((key >> 33) + 1))
     return bucket

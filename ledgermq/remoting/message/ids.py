@@ -99,8 +99,8 @@ class UniqueIdMaker:
         self._ip, self._pid = ip, pid
         self._salt = 0
         self._begin = self._salted(now_ms())
-        self._counter = 0
-        self._last_ms = self._month_ms = self._month_end_ms = 0
+        self._counter, self._of_ms, self._last_ms = 0, "", -1
+        self._month_ms = self._month_end_ms = 0
 
     def _salted(self, now_ms: int) -> str:
         """The prefix of the ids. Java has the hash of a class loader in the place of the salt."""
@@ -109,14 +109,18 @@ class UniqueIdMaker:
 
     def next_id(self) -> str:
         """Return a new id."""
-        now_ms = self._now_ms()
+        if (now_ms := self._now_ms()) != self._last_ms:
+            self._enter(now_ms)
+        self._counter = counter = (self._counter + 1) & 0xFFFF
+        return self._of_ms + counter.to_bytes(2).hex().upper()
+
+    def _enter(self, now_ms: int) -> None:
+        """Compute what the ids of a millisecond share."""
         if now_ms < self._last_ms:
             self._begin = self._salted(now_ms)  # the clock was set back: its times come again
-        self._last_ms = now_ms
         if not self._month_ms <= now_ms < self._month_end_ms:
             self._month_ms, self._month_end_ms = _month(now_ms)
-        self._counter = (self._counter + 1) & 0xFFFF
-        return f"{self._begin}{now_ms - self._month_ms:08X}{self._counter:04X}"
+        self._of_ms, self._last_ms = f"{self._begin}{now_ms - self._month_ms:08X}", now_ms
 
 
 def _month(now_ms: int) -> tuple[int, int]:

@@ -3,9 +3,13 @@
 import sys
 import zlib
 from array import array
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import astuple
 
 from ledgermq.client.errors import ClientError, InvalidArgument
 from ledgermq.client.outgoing import (
@@ -33,6 +37,25 @@ def compressed(body, compress=True):
 def made(topic="T", body=b"x", **kwargs):
     arguments = {"tag": None, "keys": None, "properties": None, "delay_level": 0} | kwargs
     return make_message(topic, body, **arguments)
+
+
+def outcome(call):
+    try:
+        return astuple(call())
+    except ClientError as e:
+        return type(e), str(e)
+
+
+_TEXTS = st.sampled_from(["", "a", "ä b", "a\x01", "\x02", "\ud800", "\n", "k" * 40_000, 5])
+_BODIES = st.sampled_from([b"x", b"", "x", "", "ä", "\ud800", bytearray(b"x"), 5])
+
+
+@given(st.sampled_from(["T", "", "a b", ["T"]]), _BODIES, _TEXTS, _TEXTS)
+def test_a_plain_message_is_prepared_like_any_other(topic, body, tag, key):
+    plain = Message(topic, body, tag, key=key)
+    # An empty property is not sent, but it needs the general path.
+    other = replace(plain, properties={"p": ""})
+    assert outcome(lambda: prepare(plain, "id")) == outcome(lambda: prepare(other, "id"))
 
 
 class TestMakeMessage:

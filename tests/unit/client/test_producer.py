@@ -15,12 +15,14 @@ from ledgermq.client.errors import (
     SendManyFailed,
     TopicNotFound,
 )
+from ledgermq.client.outgoing import prepare
 from ledgermq.client.producer.producer import Producer
+from ledgermq.client.producer.send_request import send_request
 from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.remoting.bodies.route import ClusterInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response
-from ledgermq.remoting.frame import json_frame
+from ledgermq.remoting.frame import decode, json_frame
 from ledgermq.remoting.message import Message, decode_record, parse_offset_msg_id
 from tests.support import free_ports, until
 
@@ -50,6 +52,22 @@ class TestSend:
         assert stored.msg_id == result.msg_id
         assert result.status is SendStatus.SEND_OK
         assert result.queue.broker_name == "RaftNode00"
+
+    async def test_confirmations_between_other_replies_reach_their_sends(self, producer, cluster):
+        await producer.send("T", b"first")
+        (address,) = producer._instance.routes.cached("T").all_masters
+        connection = producer._instance.transport.peek(address)
+
+        async def send(number):
+            if number % 5 == 0:  # its reply is like those of the producer's sends
+                out = prepare(Message("T", b"other"), "id")
+                frame = send_request("pg", out, MessageQueue("T", "RaftNode00", 0))
+                reply = await connection.request(decode(frame.data[4:]), 3000)
+                assert reply.ext["queueId"] == "0"
+            return await producer.send("T", str(number))
+
+        results = await asyncio.gather(*map(send, range(40)))
+        assert [int(record(cluster, result).body) for result in results] == [*range(40)]
 
     async def test_queues_take_turns(self, producer):
         results = [await producer.send("T", b"x") for _ in range(6)]
