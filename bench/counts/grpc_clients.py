@@ -31,7 +31,7 @@ class GrpcClients:
         self._named = {"name": topic}
         self._filter = {"type": 2 if sql else 1, "expression": sql or "*"}
 
-    async def start(self) -> "GrpcClients":
+    async def start(self) -> GrpcClients:
         """Connect both clients."""
         named = self._named
         self._producer, _ = await self._dial(_PRODUCER, publishing={"topics": [named]})

@@ -2,9 +2,8 @@
 
 import asyncio
 import struct
-from typing import Any, cast
-
-from ledgermq.base.override import override
+from itertools import starmap
+from typing import Any, cast, override
 
 _DATA, _HEADERS, _SETTINGS, _PING, _WINDOW_UPDATE = 0, 1, 4, 6, 8
 _END_STREAM = _ACK = 1
@@ -63,7 +62,7 @@ class Channel(asyncio.Protocol):
             "x-mq-date-time": "20270115T080000Z", "x-mq-request-id": f"{stream:036}",
             "x-mq-client-id": self._client_id, "grpc-timeout": f"{30_000_000 - stream % 900}u",
         }  # fmt: skip
-        block = b"\x83\x86" + b"".join(map(self._table.encode, headers, headers.values()))
+        block = b"\x83\x86" + b"".join(starmap(self._table.encode, headers.items()))
         body, stays_open = request.SerializeToString(), method == "Telemetry"
         self._frame(_HEADERS, _END_HEADERS, stream, block)
         self._frame(_DATA, not stays_open, stream, struct.pack(">BI", 0, len(body)) + body)

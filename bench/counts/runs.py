@@ -57,7 +57,17 @@ def collect(checkout: Path, names: Sequence[str], scale: float) -> dict[str, Cou
     """
     with tempfile.TemporaryDirectory(prefix="ledgermq-counts-") as temporary:
         shim, include = Path(temporary, "shim.so"), sysconfig.get_path("include")
-        build = "cc", "-O1", "-shared", "-fPIC", f"-I{include}", _HERE / "shim.c", "-o", shim
+        build = (
+            "cc",
+            "-std=c23",
+            "-O1",
+            "-shared",
+            "-fPIC",
+            f"-I{include}",
+            _HERE / "shim.c",
+            "-o",
+            shim,
+        )
         subprocess.run(build, check=True)
         traced, counted = (
             _run(checkout, shim, unit, scale, names) for unit in ("bytecodes", "instructions")

@@ -8,14 +8,13 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from ledgermq.dledger.worker import Worker
 
 from . import ROLES
 
-T = TypeVar("T")
 # An event loop of asyncio with its private attributes, and its `role`.
 Loop = Any
 
@@ -38,7 +37,6 @@ class World:
         self._traces = traces
         self._now_ns = ctypes.c_longlong.in_dll(shim, "now_ns")
         self._fsyncs = ctypes.c_longlong.in_dll(shim, "fsyncs")
-        self._tracing = ctypes.c_int.in_dll(shim, "tracing")
         shim.role_function.restype = ctypes.py_object
         self._run_as = {role: shim.role_function(n) for n, role in enumerate(ROLES)}
         self._sockets = select.epoll()
@@ -62,7 +60,7 @@ class World:
         self._frozen += self._loops
         self._loops = []
 
-    def run(self, loop: Loop, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, loop: Loop, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run all loops until a coroutine has ended in one of them."""
         task: asyncio.Task[T] = loop.create_task(coroutine)
         end_ns = self._now_ns.value + _MAX_RUN_NS
@@ -93,12 +91,13 @@ class World:
         """Count what all loops do while `work` is awaited."""
 
         def begin() -> None:
-            self._fsyncs.value, self._tracing.value = 0, self._traces
+            self._fsyncs.value = 0
+            self.shim.trace(self._traces)
             self.shim.zero()
 
         def end() -> None:
             self.shim.dump(name.encode())
-            self._tracing.value = 0
+            self.shim.trace(False)
             self.results[name] = {
                 "messages": messages,
                 "fsyncs": self._fsyncs.value / messages,
@@ -131,7 +130,9 @@ class World:
 def remove_threads() -> None:
     """Run the work of all threads in their callers; an fsync still takes virtual time."""
 
-    def submit(_: object, function: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+    def submit[T](
+        _: object, function: Callable[..., T], /, *args: Any, **options: Any
+    ) -> Future[T]:
         future = Future[T]()
         try:
             future.set_result(function(*args, **options))

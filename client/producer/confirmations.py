@@ -33,7 +33,7 @@ def take_confirmations(connection: Connection, frames: list[bytes], first: int) 
     for at in range(first, len(frames)):
         try:
             reply = _decode(frames[at][4:])
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return at
         if (delivery := take(reply.opaque, Delivery)) is None:
             return at

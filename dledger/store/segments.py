@@ -13,7 +13,6 @@ from concurrent.futures import Executor
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
 from ledgermq.base.net.open_files import file_limit
 from ledgermq.dledger.disk import Disk, OsDisk, Ranges, ensure_folder
@@ -32,7 +31,6 @@ _KEPT_OPEN = 64
 # The files of a log take one in so many of the descriptors that the process may have.
 OPEN_SHARE = 8
 
-T = TypeVar("T")
 Freeing = Callable[[int], AbstractContextManager[object]]
 
 
@@ -136,7 +134,7 @@ class Segments:
                 self.disk.close(old_fd)
         return fd
 
-    def _on_file(self, base: int, call: Callable[..., T], *args: int) -> T | None:
+    def _on_file[T](self, base: int, call: Callable[..., T], *args: int) -> T | None:
         """Call with a file's descriptor and `args`; None without the file. May run in a thread."""
         self._in_use.append(base)
         fd, own = self._fds.get(base), None

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
-from typing import TypeVar
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import CallerError, ConnectionLostError, RequestTimeoutError
@@ -23,7 +22,6 @@ _LARGE = frozenset(
 _ARRIVING_MS = 3000
 _MAX_EXTENSION_MS = 120_000
 
-T = TypeVar("T")
 Outcome = RemotingCommand | Exception
 OnReply = Callable[[Outcome], None]
 # Callback, deadline, request code and timeout in ms, and whether the callback reads the fields.
@@ -68,7 +66,7 @@ class PendingCalls:
         """Remove the callback of a request, if it is still there."""
         self._pending.pop(opaque, None)
 
-    def take(self, opaque: int, kind: type[T]) -> T | None:
+    def take[T](self, opaque: int, kind: type[T]) -> T | None:
         """Remove and return the callback of a request, if it has this type."""
         entry = self._pending.get(opaque)
         if entry is None or not isinstance(on_reply := entry[0], kind):
