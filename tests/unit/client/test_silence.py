@@ -54,3 +54,29 @@ def test_broker_with_a_full_buffer_is_left_once_it_is_replaced(leads):
     silence.SilenceWatch(transport, routes, Mock(), masters_only=True)._check_all(5000)
     assert routes.refresh_in_background.called
     assert transport.give_up.called is not leads
+
+
+@pytest.mark.parametrize(("last_ack_ms", "is_dead"), [(1040, False), (998, False), (0, True)])
+async def test_only_a_dead_host_is_left_after_a_suspension(monkeypatch, last_ack_ms, is_dead):
+    """A request is on its way at the ticks before and after a pause of five seconds."""
+    now_ms, ticks = [750], iter([1000, 6000])
+
+    async def sleep(_):
+        now_ms[0] = next(ticks, None)
+        if now_ms[0] is None:
+            raise EOFError
+
+    monkeypatch.setattr(silence, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(silence, "mono_ms", lambda: now_ms[0])
+    connection = Mock(
+        has_calls=True,
+        last_activity_ms=last_ack_ms,
+        unacknowledged_ms=lambda: max(now_ms[0] - last_ack_ms, 0),
+        oldest_call_ms=lambda _: 990,
+    )
+    transport = Mock(connections=lambda: [("b:1", connection)])
+    routes = Mock(congested=set())
+    routes.name_servers.known = ()
+    with pytest.raises(EOFError):
+        await silence.SilenceWatch(transport, routes, Mock(), masters_only=False).run()
+    assert transport.give_up.called is is_dead
