@@ -440,7 +440,8 @@ def test_a_dashboard_that_starts_during_an_outage_knows_of_it(tmp_path):
         foreign = {"STORE_ROOT": str(tmp_path / "empty"), "NAMESRV_ADDR": settings.name_server}
         for variables, brokers in (({}, "3 / 6"), (foreign, "3 / ≥ 4")):
             with dashboard(cluster, tmp_path, **variables) as page:
-                expect(page.locator(".notice.bad")).to_contain_text("RaftNode01")
+                # After a while, a second notice says that stock has no member.
+                expect(page.locator(".notice.bad").first).to_contain_text("RaftNode01")
                 expect(RaftPage(page, cluster).figure("Brokers")).to_have_text(brokers)
                 visit(page, "/consumers")
                 expect(page.get_by_role("row", name="stock")).to_contain_text("≥ 20")
