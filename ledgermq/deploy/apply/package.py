@@ -7,7 +7,9 @@ import tarfile
 from collections.abc import Collection, Iterator
 from functools import cached_property
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
+from zipfile import BadZipFile, ZipFile
 
 import ledgermq
 from ledgermq import __version__
@@ -34,16 +36,30 @@ def upgrade_steps(version: str) -> str:
     return "\n".join(re.findall(r"(?ms)^### Upgrade from .*?(?=^## |\Z)", newer)).strip()
 
 
+def _build_in(wheel: Path) -> str:
+    try:
+        with ZipFile(wheel) as archive, TemporaryDirectory() as folder:
+            archive.extractall(folder)
+            return build_of(Path(folder, "ledgermq"))
+    except (OSError, BadZipFile) as e:
+        raise BadInputError(f"Cannot unpack {wheel}: {e}. Copy or build it again.") from e
+
+
 class Package:
     """The source of this release, or else a wheel, an sdist or a folder of wheels of it."""
 
     def __init__(self, given: Path | None) -> None:
         self.given, self.build = given, build_of(_PACKAGE)
-        if given and given.is_dir() and not any(given.glob(f"ledgermq-{__version__}-*.whl")):
-            raise BadInputError(
-                f"{given} has no wheel of ledgermq {__version__}. Fill it on a machine like the"
-                " servers, in this release's source: pip wheel -w FOLDER '.[dashboard]'"
-            )
+        # A machine that has this release installs nothing, so it would not notice other code.
+        if given and given.name != f"ledgermq-{__version__}.tar.gz":
+            paths = given.glob("*.whl") if given.is_dir() else [given]
+            wheels = [path for path in paths if path.match(f"ledgermq-{__version__}-*.whl")]
+            if set(map(_build_in, wheels)) != {self.build}:
+                raise BadInputError(
+                    f"{given} has {'other code than' if wheels else 'no wheel of'} this ledgermq"
+                    f" {__version__}. Build one on a machine like the servers, in this release's"
+                    " source: pip wheel -w FOLDER '.[dashboard]'"
+                )
 
     def may_be_compiled(self, can_compile: bool) -> bool:
         """Whether it may give C extensions on a machine that has a compiler, or has none."""

@@ -6,10 +6,12 @@ import tarfile
 from importlib.metadata import distribution
 from pathlib import Path
 from types import SimpleNamespace
+from zipfile import ZipFile
 
 import pytest
 from msgspec.structs import replace
 
+import ledgermq
 from ledgermq.deploy.apply import package, patience, review
 from ledgermq.deploy.apply.differences import Differences
 from ledgermq.deploy.apply.edits import edits_of
@@ -249,6 +251,27 @@ def test_the_source_that_is_sent_has_this_code(tmp_path):
     assert build_of(tmp_path) == sent.build
     assert {"files/pyproject.toml", "files/deploy/ledgermq-proxy.service"} <= set(names)
     assert not any(name.endswith((".so", ".pyc")) for name in names)
+
+
+def test_a_package_must_have_this_code(tmp_path):
+    wheel = tmp_path / f"ledgermq-{ledgermq.__version__}-py3-none-any.whl"
+    with pytest.raises(CommandError, match="no wheel of"):
+        package.Package(tmp_path)
+    with ZipFile(wheel, "w") as archive:
+        for path in (top := Path(ledgermq.__file__).parent).rglob("*.p*", recurse_symlinks=True):
+            if path.suffix != ".pyc":
+                archive.write(path, path.relative_to(top.parent))
+    assert package.Package(tmp_path).build == package.Package(wheel).build
+    with pytest.raises(CommandError, match="no wheel of"):
+        package.Package(wheel.copy(tmp_path / "click-8.5.1-py3-none-any.whl"))
+    with ZipFile(wheel, "a") as archive:
+        archive.writestr("ledgermq/patch.py", "")
+    for given in tmp_path, wheel:
+        with pytest.raises(CommandError, match="other code"):
+            package.Package(given)
+    wheel.write_bytes(wheel.read_bytes()[:100])
+    with pytest.raises(CommandError, match="Cannot unpack"):
+        package.Package(wheel)
 
 
 def test_extras_and_upgrade_steps():
