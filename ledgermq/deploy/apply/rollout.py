@@ -223,9 +223,9 @@ class Rollout:
             if obstacle := self._obstacle(group, node):
                 self.left.append(f"{service} was not restarted, because {obstacle}")
                 return
-            with service.on_trial():
+            with service.on_trial(look := partial(self._trouble_of, service)):
                 service.restart()
-                service.wait(partial(self._trouble_of, service))
+                service.wait(look)
                 self._require_flow()
                 if service.edit.changes and self._has_load and not is_tried:
                     if self._look(group).leader != node:

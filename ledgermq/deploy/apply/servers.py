@@ -60,8 +60,12 @@ class Service:
                 )
 
     @contextmanager
-    def on_trial(self) -> Iterator[None]:
-        """Put its settings back if the block fails. The release stays, because of its formats."""
+    def on_trial(self, look: Look = lambda: ("", None)) -> Iterator[None]:
+        """Put its settings back if the block fails. The release stays, because of its formats.
+
+        Args:
+            look: tells whether it works with the old settings, as in `wait`.
+        """
         try:
             yield
         except LostError:
@@ -73,6 +77,7 @@ class Service:
             outcome = "runs again"
             try:
                 self._start()
+                self.wait(look)
             except CommandError as again:
                 tell(str(again))
                 outcome = "still fails"

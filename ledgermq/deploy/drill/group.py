@@ -13,7 +13,7 @@ from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.sources import Sources
 from ledgermq.process.printable import printable
-from ledgermq.remoting.bodies.route import NO_VOTE
+from ledgermq.remoting.bodies.route import NO_VOTE, DiskState
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.headers.broker import ChangeMembersRequest, ChangeMembersResponse
 from ledgermq.tooling.errors import BadInputError, CommandError
@@ -132,7 +132,9 @@ class BrokerGroup:
             return "has no vote yet"
         if own.node != leader.node and (own.term != leader.term or not own.leader):
             return f"does not follow {leader.node}"
-        return lag(own.table, leader.table, partial(self._table, member.address))
+        trouble = lag(own.table, leader.table, partial(self._table, member.address))
+        is_full = own.disk_state == DiskState.FULL
+        return f"has a full disk, and {trouble}" if trouble and is_full else trouble
 
     def _table(self, address: str) -> dict[str, str] | None:
         status = self._runner.run(runtime_infos(self._session, [address], None, _STATUS_MS))[

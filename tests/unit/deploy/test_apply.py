@@ -12,12 +12,13 @@ import pytest
 from msgspec.structs import replace
 
 import ledgermq
-from ledgermq.deploy.apply import package, patience, review
+from ledgermq.deploy.apply import on_machine, package, patience, review
 from ledgermq.deploy.apply.differences import Differences
 from ledgermq.deploy.apply.edits import edits_of
 from ledgermq.deploy.apply.facts import Facts, Progress, Server
 from ledgermq.deploy.apply.installer import build_of, extras_in
 from ledgermq.deploy.apply.members import steps_of
+from ledgermq.deploy.apply.servers import Service
 from ledgermq.deploy.apply.wish import read_wish
 from ledgermq.deploy.bundle import CONFS, values_in
 from ledgermq.deploy.folder import write_change
@@ -237,6 +238,15 @@ def test_a_server_that_works_gets_more_time(monkeypatch, cpu_s, disk_bytes, gain
     while wait.lasts(Progress("", False, now * cpu_s, now * disk_bytes), 10**6 - now * gain):
         now += 1
     assert now == waited_s
+
+
+@pytest.mark.parametrize(("trouble", "outcome"), [("", "runs again"), ("lags", "still fails")])
+def test_old_settings_count_as_working_only_if_the_broker_catches_up(fleet, trouble, outcome):
+    replies = {on_machine.put_back: ["a"], on_machine.restart: 2, on_machine.progress: Progress("")}
+    link = SimpleNamespace(host="h", call=lambda function, *_: replies[function])
+    service = Service(link, differences(fleet).edits[0], 1, 0.1)
+    with pytest.raises(CommandError, match=outcome), service.on_trial(lambda: (trouble, None)):
+        service.wait(lambda: ("lags", None))
 
 
 def test_the_source_that_is_sent_has_this_code(tmp_path):
