@@ -80,7 +80,7 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
         Figure(
             t("nodes_in_touch"), f"{len(together)} / {len(voters)}", t("quorum", count=quorum), tone
         ),
-        _last_election(ask, story),
+        _last_election(ask, story, leader),
         *(_archive(ask, leader.info.archive) if leader else []),
     ]
     if leader is None:
@@ -124,7 +124,7 @@ def _causes(ask: Ask, group: str, missing: str) -> list[str]:
     return [*found, ask.t("building_proxies")] if state and state.is_building else found
 
 
-def _last_election(ask: Ask, story: Story) -> Figure:
+def _last_election(ask: Ask, story: Story, leader: Broker | None) -> Figure:
     t = ask.t
     if outage := story.outage:
         label = t("no_commit_for" if outage.has_load else "no_leader_for")
@@ -132,10 +132,10 @@ def _last_election(ask: Ask, story: Story) -> Figure:
             return Figure(label, t("state_unknown"), t("begin_unknown"), "bad")
         since = t("since", time=time_of_day(begin_ms))
         return Figure(label, seconds(wall_ms() - begin_ms), since, "bad")
-    if not (found := [one for one in story.outages.recoveries() if one.is_election]):
+    if not (found := story.outages.last_election(leader.term if leader else 0)):
         return Figure(t("last_election"), None, t("no_elections"))
-    note = outage_length(ask, found[0]) or t("gap_unknown")
-    return Figure(t("last_election"), time_of_day(found[0].at_ms), note)
+    note = outage_length(ask, found) or t("gap_unknown")
+    return Figure(t("last_election"), time_of_day(found.at_ms), note)
 
 
 def _archive(ask: Ask, archive: ArchiveStatus) -> list[Figure]:

@@ -53,6 +53,13 @@ def test_the_length_of_an_outage(statuses: list[BrokerStatus], length_ms: int | 
     assert (newest.at_ms, newest.leader, newest.length_ms) == (9000, "n1", length_ms)
 
 
+def test_an_earlier_election_does_not_stand_for_one_that_no_node_has_reported() -> None:
+    outages = Outages()
+    outages.add(status(*NEW_LEADER), 10_000, 10_000)
+    assert outages.last_election(4) == outages.last_election(0) == outages.recoveries()[0]
+    assert outages.last_election(5) is None
+
+
 def test_only_the_reports_of_nodes_show_an_outage() -> None:
     outages = Outages()
     outages.add(status("n0", 3, "n0:3:0:50:9000:0:0"), 10_000, 10_000)
