@@ -19,7 +19,7 @@ from ledgermq.deploy.drill.measured import TOPIC, MeasuredLoad
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.headers.broker import ChangeMembersRequest
 from ledgermq.tooling.errors import CommandError
-from ledgermq.tooling.load import CHECK_S, own_topic, quiet_clients
+from ledgermq.tooling.load import CHECK_S, own_topic, quiet_clients, remove_left_topics
 from ledgermq.tooling.report import drill_verdict
 from ledgermq.tooling.report.record import Fault
 
@@ -27,6 +27,8 @@ from .facts import GroupState, Report
 
 _FAULT: Final = "apply"
 _PROFILE: Final = "profile"
+# The lock admits one load with this prefix, while a drill may run at any time.
+_TOPIC: Final = f"{TOPIC}-apply"
 
 _held = ExitStack()
 _running = _held.enter_context(ExitStack())
@@ -127,10 +129,13 @@ def doctor() -> str:
 
 def start_loads(names: list[str], all_name_servers: list[str], timeout_s: float) -> str:
     """Start a load on each broker group; if messages do not flow, return why, and start none."""
+    addresses = ";".join(all_name_servers)
     try:
+        for cluster in {_group(name).cluster for name in names}:
+            remove_left_topics(addresses, _TOPIC, cluster)
         for name in names:
             leader, group = _leader(name), _group(name)
-            topic = own_topic(";".join(all_name_servers), TOPIC, group.cluster, name)
+            topic = own_topic(addresses, _TOPIC, group.cluster, name)
             load = MeasuredLoad(
                 group, leader, ";".join(_name_servers), _running.enter_context(topic)
             )

@@ -1,6 +1,7 @@
 """Gives a load a topic and a consumer group of its own on any cluster, and removes them."""
 
 import logging
+import re
 import secrets
 import time
 from collections.abc import Callable, Iterator
@@ -51,6 +52,14 @@ def own_topic(
             if is_created:
                 with interrupts_held():
                     _remove(admin, shape, cluster)
+
+
+def remove_left_topics(name_servers: str, prefix: str, cluster: str | None) -> None:
+    """Remove what `own_topic` has left after a kill; no load with this prefix may run."""
+    with sync.Admin(name_servers) as admin:
+        for topic in admin.topics():
+            if re.fullmatch(rf"{prefix}-[0-9a-f]{{8}}", topic):
+                _remove(admin, Shape(topic, 1, consumes=True), cluster)
 
 
 def _remove(admin: sync.Admin, shape: Shape, cluster: str | None) -> None:
