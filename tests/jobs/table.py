@@ -56,7 +56,10 @@ _ALONE = {
     "tests/interop/test_java_failover.py",
     "tests/chaos/test_silent_hosts.py",
     "tests/drill/test_raft_outages.py",
-    "tests/drill/production/test_first_steps.py",
+    *(
+        f"tests/drill/production/test_{name}.py"
+        for name in ("changes", "first_steps", "members", "upgrade")
+    ),
     "tests/drill/test_raft_page.py",
 }
 # Files that would take over ten minutes -> the number of jobs that share the other tests.
