@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -17,6 +18,7 @@ import ledgermq.celery  # noqa: F401 (makes the URLs known)
 from ledgermq import BrokerRefused, InvalidArgument, Rule, sync
 from ledgermq.celery_transport.catalog import until_done
 from ledgermq.celery_transport.link import links
+from ledgermq.client.connection.blocking_links import BUSY_AFTER_SENDS
 from tests.support import wait_until
 from tests.support.access import ADMIN
 from tests.support.brokers import Brokers, with_accounts
@@ -421,3 +423,23 @@ async def test_health_names_a_held_task_and_a_queue_without_a_worker(tmp_path: P
             wait_until(lambda: kinds()[0] == [], 60, "the end of the finding")
 
     await in_programs(tmp_path, program, consumer_stuck_ms=450)
+
+
+async def test_a_lone_sender_uses_its_own_thread_and_others_use_the_loop(tmp_path: Path) -> None:
+    def program(url: str) -> None:
+        queue, total = Queue("jobs"), BUSY_AFTER_SENDS + 8
+        with Connection(url) as connection:
+            producer, link = Producer(connection), connection.default_channel._link
+            for n in range(total):
+                producer.publish(n, routing_key="jobs", declare=[queue])
+            (blocking,) = link._producer._links.by_address.values()
+            blocking.used_ms = used_ms = blocking.used_ms - 1
+            link._putting.append(None)  # another thread is sending
+            producer.publish(total, routing_key="jobs")
+            link._putting.pop()
+            assert blocking.used_ms == used_ms
+            blocking._socket.shutdown(socket.SHUT_RDWR)  # the loop retries the next send
+            producer.publish(total + 1, routing_key="jobs")
+            assert sorted(bodies(connection, queue, count=total + 2)) == [*range(total + 2)]
+
+    await in_programs(tmp_path, program)
