@@ -18,12 +18,17 @@ from .paths import BODY, Path, Site, drain, repeat
 _ROUNDS, _FILTERED, _SQL, _DELAY_S, _PRIORITIES = 20, 5, "round = '0'", 0.05, 4
 # The message types of gRPC.
 _DELAY, _TRANSACTION, _PRIORITY = 3, 4, 6
+_TOPICS: dict[str, dict[str, Any]] = {
+    "delay": {"attributes": {"message.type": "DELAY"}},
+    "transaction": {"attributes": {"message.type": "TRANSACTION"}},
+    "priority": {"priorities": _PRIORITIES},
+}
 FEATURES = "plain", "delay", "transaction", "filter", "retry", "priority"
 
 
 async def _prepare(site: Site, feature: str) -> tuple[str, int, int]:
     """Return a new topic, the rounds to send, and the number of messages that must arrive."""
-    topic = await site.topic(_PRIORITIES if feature == "priority" else None)
+    topic = await site.topic(**_TOPICS.get(feature, {}))
     rounds = _FILTERED * site.scaled(_ROUNDS // _FILTERED)
     await site.admin.create_group(topic)
     return topic, rounds, rounds * IN_FLIGHT // (_FILTERED if feature == "filter" else 1)
@@ -66,7 +71,7 @@ async def _grpc(feature: str, site: Site, name: str) -> None:
         options: dict[str, Any] = {
             "delay": {"message_type": _DELAY, "delivery_timestamp": due},
             "transaction": {"message_type": _TRANSACTION},
-            "filter": {"properties": {"round": str(number % _FILTERED)}},
+            "filter": {"properties": [{"key": "round", "value": str(number % _FILTERED)}]},
             "priority": {"message_type": _PRIORITY, "priority": number % _PRIORITIES},
         }
         sent = await clients.send(BODY, **options.get(feature, {}))

@@ -35,10 +35,10 @@ class Site:
         """Return the number of messages for this pass."""
         return max(int(messages * (_WARM_UP if self.world.is_warm_up else self._scale)), 1)
 
-    async def topic(self, priorities: int | None = None) -> str:
+    async def topic(self, **options: Any) -> str:
         """Create a topic."""
         name = f"Topic{next(self._numbers):02}"
-        await self.admin.create_topic(name, queues=None if priorities else 8, priorities=priorities)
+        await self.admin.create_topic(name, **options)
         await self.producer.queues(name)
         return name
 

@@ -39,6 +39,8 @@ class World:
         self._fsyncs = ctypes.c_longlong.in_dll(shim, "fsyncs")
         shim.role_function.restype = ctypes.py_object
         self._run_as = {role: shim.role_function(n) for n, role in enumerate(ROLES)}
+        # Timers hash by their time. This clock gives many the same one, which would slow sets down.
+        patch.object(asyncio.TimerHandle, "__hash__", object.__hash__).start()
         self._sockets = select.epoll()
         self._loops: list[Loop] = []
         self._frozen: list[Loop] = []
