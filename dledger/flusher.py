@@ -75,8 +75,10 @@ class Flusher(GroupCommit):
             if self._waiters:
                 self._wake_waiters()
             self._on_durable(target)
-            self._store_mark()
-        self.request()
+            if self._next_mark is not None:
+                self._store_mark()
+        if self._ledger.end_index > self._synced:
+            self.request()
 
     def _wake_waiters(self) -> None:
         for index, waiter in self._waiters:

@@ -102,7 +102,7 @@ class Segments:
                 self._open(folder / name, repair_size=repair_size)
             for base in self._bases - self.whole:
                 with translated_errors(self.path_of(base), "write"):
-                    self._on_file(base, self.disk.truncate, segment_bytes)
+                    self._on_file(base, lambda fd: self.disk.truncate(fd, segment_bytes))
         except BaseException:
             self.close()
             raise
@@ -134,15 +134,15 @@ class Segments:
                 self.disk.close(old_fd)
         return fd
 
-    def _on_file[T](self, base: int, call: Callable[..., T], *args: int) -> T | None:
-        """Call with a file's descriptor and `args`; None without the file. May run in a thread."""
+    def _on_file[T](self, base: int, call: Callable[[int], T]) -> T | None:
+        """Call with a file's descriptor; None without the file. May run in a thread."""
         self._in_use.append(base)
         fd, own = self._fds.get(base), None
         try:
             if fd is None and base in self._bases:
                 with suppress(FileNotFoundError):  # it was removed a moment ago
                     fd = own = self.disk.open(self.path_of(base))
-            return None if fd is None else call(fd, *args)
+            return None if fd is None else call(fd)
         finally:
             self._in_use.remove(base)
             if own is not None:
@@ -241,7 +241,7 @@ class Segments:
         end = base + self.segment_bytes
         while pos < end:
             with translated_errors(self.path_of(base), "open"):
-                data = self._on_file(base, self.disk.next_data, pos - base)
+                data = self._on_file(base, lambda fd: self.disk.next_data(fd, pos - base))  # noqa: B023
             if data is None:
                 return
             pos = base + data
@@ -317,7 +317,8 @@ class Segments:
             raise StorageError(self._failed)
         # In ascending order: some file systems store the name of a new file with its first sync,
         # and after a loss of power a gap between two files would look like a removed file.
-        dirty = sorted(self._dirty)
+        dirty = [*self._dirty]
+        dirty.sort()
         self._dirty.difference_update(dirty)
         for base in dirty:
             self.sync_file(base)
@@ -354,7 +355,7 @@ class Segments:
         offset = pos % self.segment_bytes
         size = min(size, self.segment_bytes - offset)
         try:
-            return self._on_file(pos - offset, self.disk.pread, size, offset) or b""
+            return self._on_file(pos - offset, lambda fd: self.disk.pread(fd, size, offset)) or b""
         except OSError as e:
             raise storage_error(e, self.path_of(pos), f"read at {pos}") from e
 

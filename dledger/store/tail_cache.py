@@ -31,7 +31,8 @@ class TailCache:
         starts = self._starts
         end = starts[-1] + len(data)
         self._batches.append(data)
-        self._firsts[-1:] = first, last + 1
+        self._firsts[-1] = first
+        self._firsts.append(last + 1)
         starts.append(end)
         if end - starts[0] > self._max_bytes:
             # A sixteenth at once, because each removal moves all other items.

@@ -45,12 +45,14 @@ class ZeroAhead:
 
     def after_write(self, end: int) -> None:
         """Begin the next step if few zeros are ahead of the log's new end."""
-        is_bulk, self._end = 0 < self._end <= end - _BULK_BYTES, end
+        previous, self._end = self._end, end
         if self._running is not None:
             if not self._running.done():
                 return
             self._running = None
-        if self._ready_to - end >= _LOW_BYTES or self.is_paused or is_bulk:
+        if self._ready_to - end >= _LOW_BYTES:
+            return
+        if self.is_paused or 0 < previous <= end - _BULK_BYTES:
             return
         segment_end = end - end % self._segments.segment_bytes + self._segments.segment_bytes
         start = max(self._ready_to, end + _GUARD_BYTES)

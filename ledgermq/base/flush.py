@@ -9,6 +9,8 @@ from pathlib import Path
 # The file system has no F_FULLFSYNC, for example a network share. SQLite falls back to fsync after
 # any error; here a failed write must stay an error, since a second flush may not report it again.
 _UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
+_FULL_FSYNC: int = getattr(fcntl, "F_FULLFSYNC", 0)
+_HAS_FDATASYNC = hasattr(os, "fdatasync")
 
 
 def flush_to_disk(fd: int, *, data_only: bool = False) -> None:
@@ -24,14 +26,14 @@ def flush_to_disk(fd: int, *, data_only: bool = False) -> None:
     Raises:
         OSError: the data may be lost.
     """
-    if full_fsync := vars(fcntl).get("F_FULLFSYNC"):  # `getattr` would build an error each time
+    if _FULL_FSYNC:
         try:
-            fcntl.fcntl(fd, full_fsync)
+            fcntl.fcntl(fd, _FULL_FSYNC)
         except OSError as e:
             if e.errno not in _UNSUPPORTED:
                 raise
             os.fsync(fd)
-    elif data_only and hasattr(os, "fdatasync"):
+    elif data_only and _HAS_FDATASYNC:
         os.fdatasync(fd)
     else:
         os.fsync(fd)

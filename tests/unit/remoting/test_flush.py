@@ -19,7 +19,7 @@ F_FULLFSYNC = 51
 @pytest.fixture
 def system(monkeypatch):
     """macOS: `calls` has the flushes, and F_FULLFSYNC fails with the errno `error` if it is set."""
-    state = SimpleNamespace(calls=[], error=0, F_FULLFSYNC=F_FULLFSYNC)
+    state = SimpleNamespace(calls=[], error=0)
 
     def record(name, fd):
         state.calls.append((name, "folder" if stat.S_ISDIR(os.fstat(fd).st_mode) else "file"))
@@ -32,6 +32,8 @@ def system(monkeypatch):
 
     state.fcntl = fcntl
     monkeypatch.setattr(flush, "fcntl", state)
+    monkeypatch.setattr(flush, "_FULL_FSYNC", F_FULLFSYNC)
+    monkeypatch.setattr(flush, "_HAS_FDATASYNC", True)
     monkeypatch.setattr(os, "fsync", lambda fd: record("fsync", fd))
     monkeypatch.setattr(os, "fdatasync", lambda fd: record("fdatasync", fd), raising=False)
     return state
@@ -58,8 +60,8 @@ def test_failed_full_fsync_is_not_hidden_by_fsync(system, tmp_path, error):
     assert not system.calls
 
 
-def test_other_systems_flush_the_data_of_files(system, tmp_path):
-    del system.F_FULLFSYNC
+def test_other_systems_flush_the_data_of_files(system, tmp_path, monkeypatch):
+    monkeypatch.setattr(flush, "_FULL_FSYNC", 0)
     replace_file(OsDisk(), tmp_path / "a", b"x")
     assert system.calls == [("fdatasync", "file"), ("fsync", "folder")]
 
