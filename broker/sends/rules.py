@@ -179,7 +179,7 @@ def choose_queue(
             " with mqadmin updateTopicPerm",
         )
     if topic.has_priorities:
-        return _level(decode_properties(properties), topic)
+        return checked_level(topic, properties)
     if header.queue_id < 0:
         return randrange(max(topic.write_queue_nums, 1))
     if header.queue_id >= max(topic.read_queue_nums, topic.write_queue_nums):
@@ -191,7 +191,13 @@ def choose_queue(
     return header.queue_id
 
 
-def _level(properties: Mapping[str, str], topic: TopicConfig) -> int:
+def checked_level(topic: TopicConfig, encoded: str | bytes) -> int:
+    """Return the queue of a message with these properties, in a topic with priorities.
+
+    Raises:
+        PeerError: 13 the priority is invalid.
+    """
+    properties = decode_properties(encoded)
     text = properties.get(PRIORITY, "0")
     if not _WHOLE_NUMBER.fullmatch(text):
         raise PeerError(

@@ -19,6 +19,12 @@ TOPICS = {
     "NoQueues": topic("NoQueues", 0),
     "ReadOnly": topic("ReadOnly", perm=4),
     "Ordered": TopicConfig(topic_name="Ordered", order=True),
+    "Levels": TopicConfig(
+        topic_name="Levels",
+        read_queue_nums=4,
+        write_queue_nums=4,
+        attributes={"message.type": "PRIORITY"},
+    ),
     "WriteOnly": topic("WriteOnly", perm=2),
     "%RETRY%G": topic("%RETRY%G", 1),
     "%DLQ%G": topic("%DLQ%G", 1),
@@ -74,7 +80,8 @@ PARTS = st.sampled_from(
         f"RETRY_TOPIC\x01{INTERNAL_TOPIC}", "REAL_TOPIC\x01T", "\x01", "", "no separator",
         "a\x01\U0001f600", "a\x01\x00\x1f\x7f", "WAIT\x01false", "WAIT\x01", "DELAY\x01x",
         "DELAY\x0199", "TIMER_DELAY_MS\x01250000", "TIMER_DELAY_SEC\x0199999999",
-        "TIMER_DEL_UNIQKEY\x01T+FD01", "TRANSACTION_CHECK_TIMES\x013",
+        "TIMER_DEL_UNIQKEY\x01T+FD01", "TRANSACTION_CHECK_TIMES\x013", "_SYS_MSG_PRIORITY_\x013",
+        "_SYS_MSG_PRIORITY_\x01-1", "_SYS_MSG_PRIORITY_\x01x", "__SHARDINGKEY\x01k",
     ]
 )  # fmt: skip
 PLAIN_PARTS = st.sampled_from(["UNIQ_KEY\x01FD01", "TAGS\x01TagA", "KEYS\x01k", "naïve\x01标签"])

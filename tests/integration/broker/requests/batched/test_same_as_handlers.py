@@ -26,6 +26,7 @@ from .frames import BATCHES, MAX_BODY, SENDS, TOPICS, batch, forwarded, plain, v
 KINDS = pytest.mark.parametrize("kind", ["group", "master", "sync master"])
 KEY = "UNIQ_KEY\x01FD01\x02"
 HALF = KEY + "TRAN_MSG\x01true\x02PGROUP\x01PG\x02"
+PRIORITY = KEY + "_SYS_MSG_PRIORITY_\x01"
 # Bytes of properties that are left after the broker has added its own.
 ROOM = MAX_PROPERTIES_BYTES - len("CLUSTER\x01C\x02")
 
@@ -55,8 +56,16 @@ TAKEN = {
     "half": plain(i=HALF, f="4"),
     "half without its flag": plain(i=HALF),
     "delayed half": plain(i=HALF + "DELAY\x013\x02", f="5"),
+    "priority": plain(b="Levels", i=PRIORITY + "1\x02"),
+    "priority above the last level": plain(b="Levels", e="-1", i=PRIORITY + "99"),
+    "no priority": plain(b="Levels"),
+    "priority with a key": plain(b="Levels", i=PRIORITY + "3\x02__SHARDINGKEY\x01k"),
+    "delayed priority": plain(b="Levels", i=PRIORITY + "3\x02TIMER_DELAY_MS\x015000"),
+    "half with a priority": plain(b="Levels", i=HALF + "_SYS_MSG_PRIORITY_\x013", f="4"),
 }
 LEFT = {
+    "priority is no number": plain(b="Levels", i=PRIORITY + "high"),
+    "batch with priorities": batch(BatchItem(0, b"", f"{PRIORITY}1".encode()), b="Levels"),
     "body too large": plain(bytes(MAX_BODY + 1)),
     "properties too long": plain(i="k\x01".ljust(ROOM, "v")),
     "properties too long once delayed": plain(i="DELAY\x013\x02k\x01".ljust(ROOM - 9, "v")),
