@@ -47,8 +47,8 @@ def main(folder: str, unit: str, scale: str, *names: str) -> None:
         raise RuntimeError("The C extensions are missing or old. Run: python -m hatch_build")
     gc.disable()
     logging.getLogger("ledgermq").setLevel(logging.ERROR)
-    remove_threads()
     world = World(Path(folder), traces=unit == "bytecodes")
+    remove_threads(world)
     for start, known in (
         (servers.start_group, paths.OF_GROUP | features.OF_GROUP),
         (servers.start_master, paths.OF_MASTER),

@@ -4,7 +4,7 @@ import asyncio
 import ctypes
 import select
 import threading
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -18,7 +18,7 @@ from . import ROLES
 # An event loop of asyncio with its private attributes, and its `role`.
 Loop = Any
 
-_ROUND_NS, _FSYNC_S, _MAX_RUN_NS = 50_000, 0.0003, 120 * 10**9
+_ROUND_NS, _FSYNC_NS, _MAX_RUN_NS = 50_000, 300_000, 120 * 10**9
 _SLOTS, _SLOT_WORDS = 65536, 1 + len(ROLES)
 
 
@@ -45,6 +45,8 @@ class World:
         self._loops: list[Loop] = []
         self._frozen: list[Loop] = []
         self._between_rounds: list[Callable[[], None]] = []
+        # The ends of running fsyncs. A thread needs no timer, so a loop's timers must not count.
+        self._syncs: deque[tuple[int, Loop, Callable[[None], None]]] = deque()
 
     def loop(self, role: str) -> Loop:
         """Add the event loop of a process."""
@@ -76,6 +78,9 @@ class World:
 
     def _round(self) -> None:
         now_s, has_run = self._now_ns.value / 1e9, False
+        while self._syncs and self._syncs[0][0] <= self._now_ns.value:
+            _, loop, on_end = self._syncs.popleft()
+            loop.call_soon(on_end, None)
         readable = dict(self._sockets.poll(0))
         for loop in self._loops:
             is_due = loop._scheduled and loop._scheduled[0]._when <= now_s
@@ -85,9 +90,14 @@ class World:
                 has_run = True
         asyncio._set_running_loop(None)
         self._now_ns.value += _ROUND_NS
-        if not has_run:
+        if not (has_run or self._syncs):
             next_s = min(loop._scheduled[0]._when for loop in self._loops if loop._scheduled)
             self._now_ns.value = max(self._now_ns.value, int(next_s * 1e9) + 1000)
+
+    def sync(self, call: Callable[[], None], on_end: Callable[[None], None]) -> None:
+        """Replace `Worker.run`: make the call at once, and report its end after virtual time."""
+        call()
+        self._syncs.append((self._now_ns.value + _FSYNC_NS, asyncio.get_running_loop(), on_end))
 
     async def count(self, name: str, messages: float, work: Awaitable[object]) -> None:
         """Count what all loops do while `work` is awaited."""
@@ -129,7 +139,7 @@ class World:
         return {role: {f: n / messages for f, n in own.items() if n} for role, own in found.items()}
 
 
-def remove_threads() -> None:
+def remove_threads(world: World) -> None:
     """Run the work of all threads in their callers; an fsync still takes virtual time."""
 
     def submit[T](
@@ -142,11 +152,7 @@ def remove_threads() -> None:
             future.set_exception(e)
         return future
 
-    def run(_: Worker, call: Callable[[], None], on_end: Callable[[None], None]) -> None:
-        call()
-        asyncio.get_running_loop().call_later(_FSYNC_S, on_end, None)
-
     patch.object(ThreadPoolExecutor, "submit", submit).start()
-    patch.object(Worker, "run", run).start()
+    patch.object(Worker, "run", world.sync).start()
     patch.object(threading.Thread, "start", lambda thread: thread.run()).start()
     patch.object(threading.Thread, "join", lambda *_, **__: None).start()
