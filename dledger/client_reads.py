@@ -3,6 +3,7 @@
 import asyncio
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 
 from ledgermq.base.errors import StorageError
 
@@ -54,7 +55,7 @@ class ClientReads:
             return data
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(
-            self._threads, self._reads.run, self._ledger.data.read, pos, size
+            self._threads, self._reads.run, partial(self._ledger.data.read, pos, size)
         )
 
     @property
@@ -72,7 +73,7 @@ class ClientReads:
         with suppress(StorageError):  # a read that needs the bytes reports it
             is_free = self._probing is None or self._probing.done()
             if is_free and data.read_nowait(pos, 1) is None:
-                self._probing = self._threads.submit(self._probes.run, data.read, pos, 1)
+                self._probing = self._threads.submit(self._probes.run, partial(data.read, pos, 1))
         return max(probe_ms, read_ms if read_ms > _COLD_READ_MS else 0)
 
     def close(self) -> None:

@@ -62,12 +62,12 @@ class CallMeter:
         self._starts_ms: list[int] = []
         self._last_ms = 0
 
-    def run[T](self, call: Callable[..., T], *args: object) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Call a function; several threads may do so at once."""
         start_ms = self._mono_ms()
         self._starts_ms.append(start_ms)
         try:
-            return call(*args)
+            return call()
         finally:
             self._last_ms = self._mono_ms() - start_ms
             self._starts_ms.remove(start_ms)
