@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 import time
+from copy import replace
 from unittest.mock import patch
 
 import pytest
@@ -138,7 +139,7 @@ async def test_a_delayed_message_is_recalled(tmp_path):
 async def test_a_recall_needs_each_group_that_may_have_a_copy(tmp_path, monkeypatch):
     add_result = sends._add_result
     monkeypatch.setattr(
-        sends, "_add_result", lambda *a: add_result(*a[:2], a[2]._replace(maybe_at=("down",)))
+        sends, "_add_result", lambda *a: add_result(*a[:2], replace(a[2], maybe_at=("down",)))
     )
     async with Endpoint(tmp_path) as endpoint:
         await endpoint.create("T", "DELAY")
