@@ -12,7 +12,7 @@ from tests.support.archives import ARCHIVED, uploaded, using
 from tests.support.brokers import Brokers
 from tests.support.disks import disk_at
 from tests.support.memory_store import MemoryStore
-from tests.support.requests import send_request
+from tests.support.requests import send_request, topic_request
 
 FILE_BYTES = ARCHIVED["mapped_file_size_commit_log"]
 EXPIRED = {"file_reserved_hours": 0, "clean_resource_interval_ms": 5}
@@ -94,6 +94,7 @@ async def test_leader_without_keys_keeps_files_until_the_archive_is_turned_off(
         await group.stop()
     async with Brokers(tmp_path, **EXPIRED, tiered_storage_level="DISABLE") as group:
         app = await group.leader()
+        await group.ask(app, topic_request("T", 1, attributes="+hold.unread=false"))
         await until(lambda: app.engine.begin_pos == 2 * FILE_BYTES, what="the removal")
         assert not any(key.startswith("archive") for key in app.services.status())
 

@@ -13,7 +13,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import downloads, lookup, sorting
 from ledgermq.broker.archive.format import decode_directory
 from ledgermq.broker.archive.generations import ArchiveReader
-from ledgermq.broker.retention.room.gauge import DiskGauge
+from ledgermq.broker.retention.room.limits import DiskUse
 from ledgermq.broker.store_tools.archive_restore import restore_from_archive
 from ledgermq.broker.store_tools.import_store import import_java_store
 from ledgermq.remoting.bodies.stats import ConsumeStats, TopicStatsTable
@@ -30,6 +30,8 @@ from tests.support.requests import pull_request, send_request, topic_request
 from .old_messages import Archived, archived, numbers, queue_request
 
 thorough = pytest.mark.thorough
+# Otherwise the log keeps the messages of a topic that nobody has read, unless the archive has them.
+NO_HOLDS = {"unread_reserved_days": 0}
 FIRST_OFFSET = Code.GET_MIN_OFFSET
 
 
@@ -207,7 +209,7 @@ async def test_absent_bucket_moves_no_consumer(tmp_path: Path, has_catalog: bool
 async def test_archive_that_starts_late_moves_consumers_to_its_first_message(
     tmp_path: Path,
 ) -> None:
-    async with archived(tmp_path, tiered_storage_level="DISABLE") as group:
+    async with archived(tmp_path, tiered_storage_level="DISABLE", **NO_HOLDS) as group:
         await group.fill("T", 4)
         await group.archive()
         app = await group.restart_with(tiered_storage_level="NOT_IN_DISK")
@@ -330,7 +332,7 @@ async def test_start_reads_only_the_new_directories(tmp_path: Path) -> None:
 
 @thorough
 async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path) -> None:
-    async with archived(tmp_path) as group:
+    async with archived(tmp_path, **NO_HOLDS) as group:
         app = await group.leader()
         await group.ask(app, topic_request("T", 2, attributes="+keep.unread.for=Kept"))
         await group.fill("T", 2)
@@ -338,7 +340,8 @@ async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path) 
         group.store.denied = {"put"}
         await group.fill("T", 3)
         end_pos = await group.complete_file()
-        with patch.object(DiskGauge, "excess", 1 << 30):  # as on a full disk
+        with patch.object(app.engine.gauge, "_read", lambda: [DiskUse(86 << 20, 14 << 20)]):
+            app.engine.gauge.measure()
             await group.removed(end_pos)
         group.store.denied = set()
         await group.fill("T", 4)
@@ -395,7 +398,7 @@ async def test_restored_group_moves_consumers_past_what_its_ancestor_deleted(
 async def test_lost_catalog_row_skips_nothing_in_an_archive_that_started_late(
     tmp_path: Path,
 ) -> None:
-    async with archived(tmp_path, tiered_storage_level="DISABLE") as group:
+    async with archived(tmp_path, tiered_storage_level="DISABLE", **NO_HOLDS) as group:
         await group.archive()
         await group.restart_with(tiered_storage_level="NOT_IN_DISK")
         await three_pieces(group)
