@@ -331,10 +331,13 @@ async def test_start_reads_only_the_new_directories(tmp_path: Path) -> None:
 
 
 @thorough
-async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kept_for", ["", "Kept"])
+async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path, kept_for) -> None:
     async with archived(tmp_path, **NO_HOLDS) as group:
         app = await group.leader()
-        await group.ask(app, topic_request("T", 2, attributes="+keep.unread.for=Kept"))
+        await group.ask(
+            app, topic_request("T", 2, attributes=kept_for and f"+keep.unread.for={kept_for}")
+        )
         await group.fill("T", 2)
         await group.archive()
         group.store.denied = {"put"}
@@ -345,13 +348,15 @@ async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path) 
             await group.removed(end_pos)
         group.store.denied = set()
         await group.fill("T", 4)
+        if kept_for:  # the messages that the archive lacks were carried
+            assert numbers(await group.read(app)) == [0, 1, 0, 1, 2, 0, 1, 2, 3]
+            return
         await group.archive()
 
         assert (await group.ask(app, pull_request("T", 0))).ext["nextBeginOffset"] == "2"
         reply = await group.ask(app, pull_request("T", 2))
         assert (reply.code, reply.ext["nextBeginOffset"], reply.ext["minOffset"]) == (21, "5", "0")
         assert numbers(await group.read(app, offset=5)) == [0, 1, 2, 3]
-        assert numbers(await group.read(app, "%RETRY%Kept_T")) == [0, 1, 0, 1, 2]
 
 
 @thorough
