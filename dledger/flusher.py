@@ -34,7 +34,7 @@ class Flusher(GroupCommit):
     ) -> None:
         host = host or Host()
         self.meter = CallMeter(host.mono_ms)
-        super().__init__(partial(self.meter.run, ledger.sync), on_failure=on_failure, host=host)
+        super().__init__(lambda: self.meter.run(ledger.sync), on_failure=on_failure, host=host)
         self._ledger = ledger
         self._on_durable = on_durable
         self._mark_worker = host.worker("mark")
@@ -42,6 +42,8 @@ class Flusher(GroupCommit):
         # The mark that waits for the sync of its entries.
         self._next_mark: Mark | None = None
         self._synced = ledger.end_index
+        # The log's end and epoch when the running sync began.
+        self._target, self._epoch = self._synced, ledger.epoch
         # Callers of `wait_synced`: the index, and the future to resolve.
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
 
@@ -63,15 +65,16 @@ class Flusher(GroupCommit):
         """Sync everything written so far, now or after the running sync."""
         if self._closed or self._is_syncing or self._ledger.end_index <= self._synced:
             return
-        self._begin(partial(self._done, self._ledger.end_index, self._ledger.epoch))
+        self._target, self._epoch = self._ledger.end_index, self._ledger.epoch
+        self._begin(self._done)
 
-    def _done(self, target: int, epoch: int, error: Exception | None) -> None:
+    def _done(self, error: Exception | None) -> None:
         self._is_syncing = False
         if error is not None:
             self._fail(error, "sync")
             return
-        if epoch == self._ledger.epoch:
-            self._synced = target
+        if self._epoch == self._ledger.epoch:
+            self._synced = target = self._target
             if self._waiters:
                 self._wake_waiters()
             self._on_durable(target)

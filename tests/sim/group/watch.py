@@ -234,9 +234,9 @@ class Watch:
         flusher: Any = self._server._flusher
         real, ledger, name = flusher._done, self._ledger, self._w.name
 
-        def done(target: int, epoch: int, error: Exception | None) -> None:
-            self._listener.sync_ended(name, in_vain=epoch != ledger.epoch)
-            real(target, epoch, error)
+        def done(error: Exception | None) -> None:
+            self._listener.sync_ended(name, in_vain=flusher._epoch != ledger.epoch)
+            real(error)
 
         flusher._done = done
 
