@@ -92,8 +92,8 @@ async def idle(site: Site, name: str) -> None:
 
 
 async def lone_send(site: Site, name: str) -> None:
-    """One send at a time."""
-    total = site.scaled(60)
+    """One send at a time. With 60 of them, the periodic jobs change the ratio by up to 3 %."""
+    total = site.scaled(600)
     await site.count(name, total, repeat(total, lambda: site.producer.send(site.sent, BODY)))
 
 
