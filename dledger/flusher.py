@@ -33,8 +33,9 @@ class Flusher(GroupCommit):
         host: Host | None = None,
     ) -> None:
         host = host or Host()
-        self.meter = CallMeter(host.mono_ms)
-        super().__init__(lambda: self.meter.run(ledger.sync), on_failure=on_failure, host=host)
+        meter, sync = CallMeter(host.mono_ms), ledger.sync
+        super().__init__(lambda: meter.run(sync), on_failure=on_failure, host=host)
+        self.meter = meter
         self._ledger = ledger
         self._on_durable = on_durable
         self._mark_worker = host.worker("mark")

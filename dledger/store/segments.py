@@ -319,8 +319,8 @@ class Segments:
         # and after a loss of power a gap between two files would look like a removed file.
         dirty = [*self._dirty]
         dirty.sort()
-        self._dirty.difference_update(dirty)
         for base in dirty:
+            self._dirty.discard(base)
             self.sync_file(base)
         if self._has_new_names:
             self._has_new_names = False
