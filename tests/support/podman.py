@@ -17,7 +17,7 @@ from tests.interop.jvm import cache_folder, locked
 from tests.support.cluster import ROOT
 
 BASE = "docker.io/library/debian:trixie-slim"
-_PYTHON = "docker.io/library/python:3.14-slim-trixie"
+PYTHON = "docker.io/library/python:3.14-slim-trixie"
 IMAGE = "docker.io/library/ledgermq:latest"
 _PROGRAMS = ("podman", "buildah", "runc", "debootstrap", "iptables", "nsenter")
 _FOLDER = cache_folder().with_name("containers")
@@ -77,7 +77,7 @@ def require_image() -> None:
         if run("podman", "image", "exists", BASE).returncode:
             _create_base()
         _skip_unless("podman", "run", "--rm", "--network=none", BASE, "true")
-        if run("podman", "image", "exists", _PYTHON).returncode:
+        if run("podman", "image", "exists", PYTHON).returncode:
             _create_python()
         build(ROOT, IMAGE)
         output("podman", "image", "prune", "--force", "--filter=until=168h")
@@ -102,12 +102,12 @@ def _create_base() -> None:
 def _create_python() -> None:
     """Put this Python into /usr/local, where Python's image has its own."""
     if Path(sys.base_prefix) == Path("/usr"):
-        pytest.skip(f"needs a Python in a folder of its own, or the image {_PYTHON}")
+        pytest.skip(f"needs a Python in a folder of its own, or the image {PYTHON}")
     container = output("buildah", "from", "--pull-never", BASE).strip()
     output("buildah", "copy", container, Path(sys.base_prefix).resolve(), "/usr/local")
     path = "PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
     output("buildah", "config", "--env", path, container)
-    output("buildah", "commit", "--rm", container, _PYTHON, timeout_s=300)
+    output("buildah", "commit", "--rm", container, PYTHON, timeout_s=300)
 
 
 def build(sources: Path, image: str) -> None:
