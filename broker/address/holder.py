@@ -155,7 +155,7 @@ async def _failure_of(words: list[str]) -> str:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
         # Bounded: a command that runs as another user survives the signal.
-        await wait_up_to(_KILL_S, process.wait())
+        await wait_up_to(_KILL_S, process.communicate())  # `wait` would leave its pipe open
         return f"did not finish within {_TIMEOUT_S:.0f} s"
     text = " ".join(output.decode(errors="replace").split())
     return f"ended with exit code {code}: {text or 'no output'}" if code else ""
