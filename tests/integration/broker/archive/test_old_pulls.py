@@ -30,7 +30,7 @@ from tests.support.requests import pull_request, send_request, topic_request
 from .old_messages import Archived, archived, numbers, queue_request
 
 thorough = pytest.mark.thorough
-# Otherwise the log keeps the messages of a topic that nobody has read, unless the archive has them.
+# These tests need a loss. By default, unread messages stay in the log until the archive has them.
 NO_HOLDS = {"unread_reserved_days": 0}
 FIRST_OFFSET = Code.GET_MIN_OFFSET
 
