@@ -50,9 +50,13 @@ class Keeper(KeeperBase):
         progress: Progress,
         *,
         on_dropped: Callable[[], None],
+        rebuild_from: Callable[[int], None],
         on_failure: Callable[[Exception], None],
     ) -> None:
-        """`on_dropped` is called when files of deleted topics have been removed."""
+        """`on_dropped` is called when files of deleted topics have been removed.
+
+        While the queues are incomplete, `rebuild_from` removes the log before an index.
+        """
         super().__init__(_FLUSH_S, on_failure)
         self._log = log_server
         self._queues = queues
@@ -60,6 +64,7 @@ class Keeper(KeeperBase):
         self._mark = mark
         self._progress = progress
         self._on_dropped = on_dropped
+        self._rebuild_from = rebuild_from
         self.deleted: set[str] = set()
         # Whether the creation of a topic waits for the removal of files.
         self._is_awaited = False
@@ -118,7 +123,7 @@ class Keeper(KeeperBase):
                 await self._queues.flush_some()
                 if self.active and self._is_due():
                     await self._save()
-                if self._log.early_begin > self._metadata.log_begin:
+                if self._log.early_begin > self._log.begin.index:
                     await self._move_begin_on_full_disk()
             except DiskFullError:
                 await self._drop_on_full_disk()
@@ -213,11 +218,15 @@ class Keeper(KeeperBase):
         Only this method follows an early begin, so no snapshot has one that the log lacks.
         """
         newest, epoch = self._log.snapshots.newest, self._epoch
-        if not self.active or newest is None:
+        if newest is None:
             return
         wanted = max(self._metadata.log_begin, self._log.early_begin)
-        begin = self._due_begin(min(wanted, newest.index + 1, self._progress.index + 1))
+        covered = min(newest.index, self._progress.index, self._log.core.commit)
+        begin = self._due_begin(min(wanted, covered + 1))
         if begin is None:
+            return
+        if not self.active:
+            self._rebuild_from(begin[1])
             return
         await self._queues.trim(begin[0], self._is_right)
         if epoch != self._epoch:

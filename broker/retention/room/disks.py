@@ -52,6 +52,7 @@ class Disk(NamedTuple):
         limits: its part of the disk's limits.
         begin_pos, unfreed, is_futile, device: see `Measured`.
         is_up: the node responds, so it counts in a majority.
+        votes: a majority may need the node, even if it is not up now.
     """
 
     size: int
@@ -62,6 +63,7 @@ class Disk(NamedTuple):
     is_futile: bool = False
     is_up: bool = True
     device: int = 0
+    votes: bool = True
 
 
 def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:

@@ -221,17 +221,24 @@ class DiskGauge:
         return min(margins[0], of_majority(margins, self.quorum), *found)
 
     def _awaited(self) -> list[tuple[Disk, int]]:
-        """Return the disks without a minority's other files, while removals are making room.
+        """Return the voters' disks without a minority's other files, if removals can make room.
 
-        Otherwise appends would fill the smallest disk, and the group would stop if it needs it.
+        The log must not outgrow any of them, even that of a silent node: a group that needs this
+        node could no longer commit the removals. It is too late for one that is outgrown already.
         """
-        is_making_room = self.action.demands.is_rationed and not self.action.blocking
-        return self._free(without_other_files(self.disks)) if is_making_room else []
+        action = self.action
+        is_removing = action.demands.is_rationed and not action.blocking
+        if not (is_removing or (action.carries and self._config.clean_file_forcibly_enable)):
+            return []
+        found = ((disk, self._free_of(disk)) for disk in without_other_files(self.disks))
+        return [(disk, free) for disk, free in found if disk.is_up or (disk.votes and free > 0)]
 
-    def _free(self, disks: Sequence[Disk] = ()) -> list[tuple[Disk, int]]:
-        begin_pos, end_pos = self.measured.begin_pos, self.staged_pos()
-        log_bytes = end_pos - begin_pos - self.in_transit(begin_pos)
-        return [(disk, disk.space - log_bytes) for disk in disks or self.disks if disk.is_up]
+    def _free(self) -> list[tuple[Disk, int]]:
+        return [(disk, self._free_of(disk)) for disk in self.disks if disk.is_up]
+
+    def _free_of(self, disk: Disk) -> int:
+        begin_pos = self.measured.begin_pos
+        return disk.space - (self.staged_pos() - begin_pos - self.in_transit(begin_pos))
 
     # --- what tools show ----------------------------------------------------------------------
 

@@ -149,4 +149,6 @@ FOUND = [
     Found(0x9FB, "a burst took the working room; later, a leader counted no follower's disk"),
     Found(0x92A, "the log outgrew the disk of a dead node, of which its new leader had not heard"),
     Found(0xAB6, "the same with a node that was cut off"),
+    Found(0xE31, "simulation: the operator did not free a disk that an admission needed"),
+    Found(0xBF5, "the same, and that follower removed no file before it had reached its snapshot"),
 ]

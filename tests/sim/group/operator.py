@@ -113,6 +113,27 @@ class Operator:
             member.end()
             member.start()
 
+    def free_needed_disk(self) -> bool:
+        """Follow the advice of a full follower that the group needs; False: there is none.
+
+        Only two causes excuse it: other files, and a log that has outgrown its disk while it was no
+        member. And only a group in which another node has lost entries needs it.
+        """
+        group = self._group
+        longest = max(m.machine.disk.volume_used() for m in group.all)
+        small = [m for m in self._removed if m.disk_bytes < longest]
+        full = [m for m in group.all if m.running and (m.other_bytes or m in small)]
+        if not full or all(m.whole for m in group.all if m not in full):
+            return False
+        for member in full:
+            advice = member.replica.gauge.refusal() or ""
+            require("Free some space" in advice, "errors_name_a_repair", f"{member.name}: {advice}")
+            if member in small:
+                member.disk_bytes = 2 * longest
+            member.add_other_files(0)
+        group.operations["disks freed for an admission"] += 1
+        return True
+
     def _bootstrap_if_asked(self) -> None:
         """Follow the advice of a node, which may ask only if more than a minority is harmed."""
         group = self._group

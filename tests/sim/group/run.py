@@ -305,7 +305,9 @@ class Run:
             )
             if leader() is not None:
                 return
-            if self._running() == running and not self._awaits_stopping_node():
+            if self.operator.free_needed_disk():
+                last_us = world.now_us + CONVERGE_US
+            elif self._running() == running and not self._awaits_stopping_node():
                 break
         raise ViolationError("leader_soon", f"no leader: {self._state()}")
 
