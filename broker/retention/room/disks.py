@@ -85,9 +85,15 @@ def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:
 
 
 def without_other_files(disks: Sequence[Disk]) -> list[Disk]:
-    """Return the disks with only those other files that all responding nodes have."""
-    common = min(max(disk.size - disk.space, 0) for disk in disks if disk.is_up)
-    return [d._replace(space=max(d.size - common, d.space), is_futile=False) for d in disks]
+    """Return the disks with only those other files, and unfreed ones, that all up nodes have."""
+    up, found = [disk for disk in disks if disk.is_up], []
+    common = min(max(disk.size - disk.space, 0) for disk in up)
+    lasting = min(max(disk.size - disk.space - disk.unfreed, 0) for disk in up)
+    for disk in disks:
+        space = max(disk.size - common, disk.space)
+        unfreed = min(disk.unfreed, max(disk.size - lasting - space, 0))
+        found.append(disk._replace(space=space, unfreed=unfreed, is_futile=False))
+    return found
 
 
 def of_majority(values: Sequence[float], quorum: int) -> float:

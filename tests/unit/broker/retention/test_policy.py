@@ -319,3 +319,10 @@ def test_a_neighbour_gives_no_room_elsewhere_or_if_it_keeps_its_young_files():
 def test_neighbours_can_carry_at_the_same_time():
     both = report_of(on_shared_disk(20, 5)) * 2
     assert decide(CONFIG, on_shared_disk(10, 5, both)).demands.work == 3 * GIB
+
+
+def test_space_that_only_a_minority_has_not_freed_does_not_enlarge_the_room() -> None:
+    crowded = disk(2, 20, 20)._replace(unfreed=10 * GIB, is_futile=True)
+    m = measured([1] * 19)._replace(disks=[disk(19, 19), crowded, disk(19, 19)], quorum=2)
+    action = decide(CONFIG, m)
+    assert (action.room, action.files) == (17 * GIB, 2)
