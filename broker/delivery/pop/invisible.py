@@ -225,6 +225,10 @@ class InvisibleTable:
         """Return all pops and leases."""
         return list(self._pops.values())
 
+    def queues(self) -> list[GroupQueue]:
+        """Return the queues with invisible messages, without those of leases."""
+        return list(+self._counts)
+
     def of(self, queue: GroupQueue) -> list[Invisible]:
         """Return the pops of a group from a queue."""
         return [i for i in self._pops.values() if i.note.handle.queue == queue]
@@ -239,6 +243,15 @@ class InvisibleTable:
             return None
         first = min(i.note.offsets[0] for i in self._of_queue[queue] if i.note.offsets)
         return Unfinished(first, self._counts[queue])
+
+    def after_due(self, queue: GroupQueue, due_ms: int, most: int) -> int:
+        """Return the offset after the oldest messages of a queue that were all due at a time.
+
+        It covers at most so many of them; 0: none.
+        """
+        pops = self._of_queue.get(queue, ())
+        oldest = nsmallest(most, ((o, i.visible_ms) for i in pops for o in i.note.offsets))
+        return max((o + 1 for o, _ in takewhile(lambda one: one[1] <= due_ms, oldest)), default=0)
 
     def awaiting_report(self, queue: GroupQueue, most: int) -> list[int]:
         """Return the lowest offsets of a queue's messages whose consumers may be handling them."""

@@ -18,7 +18,7 @@ from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.dledger.store.segments import Segments
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
-from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, HALF_TOPIC
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC
 
 from .admission import CLEANING_ROOM, Append, floors, highest_taken, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
@@ -166,16 +166,22 @@ class DiskGauge:
         kind = Append.RELEASE if "" in helpers else Append.NOTE
         return self.refusal(Append.RESCUE if group in helpers else kind)
 
-    def retry_refusal(self, group: str, *topics: str) -> str | None:
-        """Why a group's retry or dead letter is refused; None if it is not.
+    def retry_refusal(self, group: str, *topics: str, size: int = 0) -> str | None:
+        """Why a group's retries or dead letters of so many bytes are refused; None if they are not.
 
-        `topics` get further unread bytes by it. The copy of a retry replaces it, so it names none.
+        `topics` get further unread bytes by them. The copy of a retry replaces it, so it names none.
+        A worker that fails makes copies without end, so they leave the working room while it lasts.
         """
-        if group in self.unread.helpers:
-            return self.refusal(Append.RELEASE)
-        return self.refusal(Append.COPY) or next(
-            filter(None, map(self.topic_refusal, topics)), None
-        )
+        action, work = self.action, self.action.demands.work
+        spare = self.slack(Append.RESCUE) - work if action.carries and work else -math.inf
+        if 0 <= spare < size + work / 4:
+            return self._refusal or _REFUSED + self._reason(is_own=True)
+        if action.blocking and group in self.unread.helpers:
+            topics = tuple(t for t in topics if spare >= 0 and not t.startswith(DLQ_PREFIX))
+            refusal = self.refusal(Append.RELEASE)
+        else:
+            refusal = self.refusal(Append.COPY)
+        return refusal or next(filter(None, map(self.topic_refusal, topics)), None)
 
     @property
     def any_refusal(self) -> str | None:
@@ -214,11 +220,14 @@ class DiskGauge:
             found.append((free - floor, max(cleaning - floor, 0)))
         return found
 
-    def slack(self) -> float:
-        """Return the bytes of sends that this disk, a majority and the `_awaited` disks take."""
-        margins, demands = [margin for margin, _ in self.margins()], self.action.demands
-        found = [f - floors(d, demands, self._file_bytes)[Append.SEND] for d, f in self._awaited()]
-        return min(margins[0], of_majority(margins, self.quorum), *found)
+    def slack(self, kind: Append = Append.SEND) -> float:
+        """Return the bytes of a kind that this disk, a majority and the `_awaited` disks take."""
+        demands, file_bytes = self.action.demands, self._file_bytes
+        up, awaited = (
+            [free - floors(disk, demands, file_bytes)[kind] for disk, free in some]
+            for some in (self._free(), self._awaited())
+        )
+        return min(up[0], of_majority(up, self.quorum), *awaited)
 
     def _awaited(self) -> list[tuple[Disk, int]]:
         """Return the voters' disks without a minority's other files, if removals can make room.

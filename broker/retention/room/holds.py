@@ -78,6 +78,10 @@ class Unread(NamedTuple):
         firsts: by topic and queue id, the offset of the first of them.
         unkept_pos: the messages before this position are not among them, unless parcels have them.
         helpers: the consumer groups that hold messages before `Scope.oldest_pos`.
+        overdue: by queue, the offset after its first messages if their retries have found no
+            room. They get these copies instead of a parcel when their file goes.
+        unheld_bytes: the size of the popped messages that hold nothing. They get such copies too.
+        unheld: by queue, the offset of the first of these messages if a parcel has it.
     """
 
     holds: Sequence[Hold] = ()
@@ -86,6 +90,9 @@ class Unread(NamedTuple):
     waiting: Waiting = Waiting()
     unkept_pos: int = 0
     helpers: Collection[str] = ()
+    overdue: Mapping[tuple[str, int], int] = {}
+    unheld_bytes: int = 0
+    unheld: Mapping[tuple[str, int], int] = {}
 
 
 class Scope(NamedTuple):

@@ -30,6 +30,7 @@ from ledgermq.broker.retention.room.holds import (
     held_bytes,
     held_text,
 )
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.process.metrics import Sample
 from ledgermq.remoting.bodies.health import Cause
 
@@ -39,6 +40,8 @@ from .queue_sizes import QueueSizes
 _QUEUES_AT_ONCE: Final = 16
 # A request measures for so long, and the next one continues there if it comes soon enough.
 _MEASURE_S, _MEASURED_KEPT_MS = 1.0, 60_000
+# A copy and its note are larger than the original, so only few of them fit into the working room.
+_FILE_BYTES_PER_OVERDUE: Final = 4096
 # The offset from which messages outlast their files, where that does not depend on their age.
 _FIRM_FROM: Final = {Strength.AGAIN: 1 << 62, Strength.KEPT: 0}
 
@@ -99,9 +102,33 @@ class HoldSurvey:
         # A slave keeps only what its master has.
         unkept_pos = max(scope.unkept_pos, self._engine.node.masters_begin_pos)
         unread = await self._add_up(by_queue, scope._replace(unkept_pos=unkept_pos))
+        unread = await self._with_unheld_pops(unread)
         if self._popped.interruptions != interruptions:
             raise not_leader()
-        return unread._replace(waiting=waiting)
+        return unread._replace(waiting=waiting, overdue=self._overdue(unread, by_queue))
+
+    async def _with_unheld_pops(self, unread: Unread) -> Unread:
+        """Add `Unread.unheld_bytes`, by the mean size of a queue's messages, and `unheld`."""
+        size, carried = 0.0, dict[QueueKey, int]()
+        for queue in self._popped.invisible_queues():
+            key, found = queue[1:], self._popped.unfinished(queue)
+            if found is not None and found.first < unread.firsts.get(key, math.inf):
+                span = await self._span(key, found.first, Scope(), self._sizes)
+                if found.first < self._reader.queue(*key).min_offset:
+                    carried[key] = min(found.first, carried.get(key, found.first))
+                size += span.size * (found.number / (span.number or 1) if key not in carried else 1)
+            await budget.pause()
+        return unread._replace(unheld_bytes=int(size), unheld=carried)
+
+    def _overdue(self, unread: Unread, by_queue: dict[QueueKey, list[Part]]) -> dict[QueueKey, int]:
+        """Return `Unread.overdue`. A copy replaces its original only if nobody else holds that."""
+        most, found = self._config.mapped_file_size_commit_log // _FILE_BYTES_PER_OVERDUE, {}
+        for key, first in unread.firsts.items():
+            own, *others = sorted(by_queue[key], key=lambda part: part.first)
+            stop = self._popped.after_overdue(GroupQueue(own.group, *key), most)
+            if (stop := min([stop, first + most, *(part.first for part in others)])) > first:
+                found[key], most = stop, most - (stop - first)
+        return found
 
     async def _add_up(self, by_queue: dict[QueueKey, list[Part]], scope: Scope) -> Unread:
         spans = defaultdict[tuple[str, Strength], list[tuple[_Span, _Span]]](list)
