@@ -19,6 +19,7 @@ DRIVERS = {"rocketmq-client": ("driver", "src"), "rocketmq-client-java": ("grpc"
 FETCH_TIMEOUT_S = 600
 # JDK 9 and newer do not export these packages, but Java's broker and its old netty use them.
 MODULE_FLAGS = [
+    "--sun-misc-unsafe-memory-access=allow",  # else netty's calls print warnings into the output
     *(
         f"--add-opens=java.base/{package}=ALL-UNNAMED"
         for package in ("java.nio", "sun.nio.ch", "jdk.internal.ref", "java.lang", "java.util")
