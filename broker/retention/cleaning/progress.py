@@ -29,8 +29,9 @@ class Progress:
         # The rate of all other appends, and their total at the last sample, with its time.
         self._append_rate = 0.0
         self._sample: tuple[int, int] | None = None
-        # In the present pass: the bytes of the files and of their copies, and the most unread ones.
-        self._pass = 0, 0, 0
+        # In the present pass: the bytes of the log at its start, of the files, of their copies, and
+        # the most unread ones.
+        self._pass = 0, 0, 0, 0
         self.waste = 0
 
     def growth(self, end_pos: int, now_ms: int) -> float:
@@ -70,8 +71,13 @@ class Progress:
             self._since_ms = now_ms
 
     def copied(self, size: int, log_bytes: int, moved: int) -> None:
-        """Record all copies out of a file. A pass over the whole log shows their overhead."""
-        freed, copied, most = self._pass
-        self._pass = freed, copied, most = freed + self._file_bytes, copied + size, max(most, moved)
-        if freed >= log_bytes:
-            self._pass, self.waste = (0, 0, 0), max(copied * log_bytes // freed - most, 0)
+        """Record all copies out of a file. `log_bytes` is the log from that file on, without them.
+
+        A pass over the log as it was at the start shows their overhead. A longer pass would count
+        messages twice, and the policy would then see nothing to gain.
+        """
+        whole, freed, copied, most = self._pass
+        self._pass = whole or log_bytes, freed + self._file_bytes, copied + size, max(most, moved)
+        whole, freed, copied, most = self._pass
+        if freed >= whole:
+            self._pass, self.waste = (0, 0, 0, 0), max(copied * whole // freed - most, 0)

@@ -18,7 +18,7 @@ from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.dledger.store.segments import Segments
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
-from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC, RETRY_PREFIX
 
 from .admission import CLEANING_ROOM, Append, floors, highest_taken, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
@@ -169,12 +169,13 @@ class DiskGauge:
     def retry_refusal(self, group: str, *topics: str, size: int = 0) -> str | None:
         """Why a group's retries or dead letters of so many bytes are refused; None if they are not.
 
-        `topics` get further unread bytes by them. The copy of a retry replaces it, so it names none.
-        A worker that fails makes copies without end, so they leave the working room while it lasts.
+        `topics` get further unread bytes by them; the copy of a retry only replaces it. A worker
+        that fails makes copies without end, so they leave the working room, unless that is gone.
+        A group without retries gets a little more, because nothing else would reach its workers.
         """
         action, work = self.action, self.action.demands.work
         spare = self.slack(Append.RESCUE) - work if action.carries and work else -math.inf
-        if 0 <= spare < size + work / 4:
+        if 0 <= spare < size + work / 4 and (spare < size + work / 8 or self._has_retries(group)):
             return self._refusal or _REFUSED + self._reason(is_own=True)
         if action.blocking and group in self.unread.helpers:
             topics = tuple(t for t in topics if spare >= 0 and not t.startswith(DLQ_PREFIX))
@@ -182,6 +183,11 @@ class DiskGauge:
         else:
             refusal = self.refusal(Append.COPY)
         return refusal or next(filter(None, map(self.topic_refusal, topics)), None)
+
+    def _has_retries(self, group: str) -> bool:
+        return any(
+            group in h.groups and h.topic.startswith(RETRY_PREFIX) for h in self.unread.holds
+        )
 
     @property
     def any_refusal(self) -> str | None:

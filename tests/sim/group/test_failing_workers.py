@@ -56,16 +56,20 @@ class FailingWorker(Consumer):
                 await self._client.call(RequestCode.FAIL_MESSAGES, {}, body.encode())
 
 
-CASES = list(product((6, 12, 30), (300, 6000), (1, 2), (1, 8)))
+FURTHER = [(6, 300, 2, 8), (12, 20_000, 1, 8), *product((12, 30), [6000], (1, 2), (1, 8))]
 
 
-@pytest.mark.parametrize(("files", "size", "groups", "spread"), CASES)
+@pytest.mark.parametrize(
+    ("files", "size", "groups", "spread"),
+    [(6, 6000, 1, 8), *(pytest.param(*case, marks=pytest.mark.thorough) for case in FURTHER)],
+)
 def test_all_messages_are_handled_and_sends_work_again(files, size, groups, spread) -> None:
     with closing(Group(1, replace(SETTINGS, nodes=1, disk_files=(files,)))) as group:
         run, world, rng = Run(group), group.world, Random(files)
         run.form()
         process, admin = run.traffic._process, Client(group, rng)
         producer, to = Producer(group, group.deliveries, rng), Subscription("", "orders")
+        # `Deliveries` follows one group for each message, so this test has its own lists.
         workers = [FailingWorker(group, rng, f"g{n}", spread) for n in range(groups)]
         bodies: set[bytes] = set()
 

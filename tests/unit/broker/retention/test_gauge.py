@@ -118,10 +118,29 @@ def test_a_filling_disk_stops_the_appends_first_that_help_least(demands, lowest_
 
 def test_the_groups_that_hold_the_oldest_file_get_the_last_room():
     gauge = gauge_of(lambda: [disk(100, 1.5)])
-    gauge.follow(Action(demands=Demands(0, 0, True)), Unread(helpers={"mail"}))
+    blocking = [Hold("Orders", Strength.BACKLOG, 0, 0)]
+    gauge.follow(Action(blocking=blocking, demands=Demands(0, 0, True)), Unread(helpers={"mail"}))
     assert (gauge.pop_refusal("mail"), gauge.retry_refusal("mail", "%RETRY%mail")) == (None, None)
     assert "98.5% full" in gauge.pop_refusal("other")
     assert "98.5% full" in gauge.retry_refusal("other")
+
+
+@pytest.mark.parametrize(
+    ("free_gib", "has_retries", "is_taken"),
+    [
+        pytest.param(1.4, True, True, id="the working room stays"),
+        pytest.param(1.25, True, False, id="a failing worker leaves it"),
+        pytest.param(1.25, False, True, id="a first retry gets more"),
+        pytest.param(1.1, False, False, id="but not all"),
+        pytest.param(0.9, True, True, id="other files have taken it"),
+    ],
+)
+def test_retries_leave_the_working_room(free_gib, has_retries, is_taken):
+    gauge = gauge_of(lambda: [disk(12, free_gib)])
+    hold = Hold("%RETRY%mail" if has_retries else "Orders", Strength.BACKLOG, 0, 0, 1, {"mail": 1})
+    action = Action(carries=True, blocking=[hold], demands=Demands(GIB, 0, True))
+    gauge.follow(action, Unread([hold], helpers={"mail"}))
+    assert (gauge.retry_refusal("mail", size=1 << 20) is None) == is_taken
 
 
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
