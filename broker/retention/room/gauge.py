@@ -173,8 +173,7 @@ class DiskGauge:
         that fails makes copies without end, so they leave the working room, unless that is gone.
         A group without retries gets a little more, because nothing else would reach its workers.
         """
-        action, work = self.action, self.action.demands.work
-        spare = self.slack(Append.RESCUE) - work if action.carries and work else -math.inf
+        action, work, spare = self.action, self.action.demands.work, self._beyond_work()
         if 0 <= spare < size + work / 4 and (spare < size + work / 8 or self._has_retries(group)):
             return self._refusal or _REFUSED + self._reason(is_own=True)
         if action.blocking and group in self.unread.helpers:
@@ -183,6 +182,19 @@ class DiskGauge:
         else:
             refusal = self.refusal(Append.COPY)
         return refusal or next(filter(None, map(self.topic_refusal, topics)), None)
+
+    def repetition_refusal(self, topic: str, size: int) -> str | None:
+        """Why the pops of a retry topic get no further copies before their file goes; else None.
+
+        If they fill the disk, their copies would take the room of all other topics' sends.
+        """
+        is_short = topic in self.closed and self.slack() < size + self.action.demands.work / 4
+        return self.topic_refusal(topic) if is_short and self._beyond_work() >= 0 else None
+
+    def _beyond_work(self) -> float:
+        """Return the free bytes beyond the working room; negative: nothing can be carried."""
+        work = self.action.demands.work
+        return self.slack(Append.RESCUE) - work if self.action.carries and work else -math.inf
 
     def _has_retries(self, group: str) -> bool:
         return any(
