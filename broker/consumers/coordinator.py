@@ -220,14 +220,14 @@ class Coordinator(BrokerService):
             if retry_ends and not moved:
                 await node.put_offsets(retry_ends)
         await popped.end_leases(one for one in leases if one.queue not in moved)
-        await self._end_waiting_retries(group)
+        await self.end_waiting_retries(group, only_unused=True)
 
-    async def _end_waiting_retries(self, group: str) -> None:
-        """End a deleted group's retries that wait for their delay, unless its members still run."""
+    async def end_waiting_retries(self, group: str, *, only_unused: bool = False) -> None:
+        """End a group's delayed retries; `only_unused`: if it is deleted and has no members."""
         retry, delayed = topics.retry_topic(group), self.backlogs.delayed
         await delayed.read_first_part()
         is_in_use = group in self.metadata.groups or self.clients.consumer_ids(group)
-        if delayed.may_wait(retry) and not is_in_use:
+        if delayed.may_wait(retry) and not (only_unused and is_in_use):
             delayed.forget(retry)
             await self.node.put_offsets({ended_row(group): self.node.records.store_ms()})
 
@@ -273,7 +273,7 @@ class Coordinator(BrokerService):
                 await self.popped.discard(queue)
         await self.popped.end_leases(leases)
         if topics.is_retry(topic):
-            await self._end_waiting_retries(topic.removeprefix(RETRY_PREFIX))
+            await self.end_waiting_retries(topic.removeprefix(RETRY_PREFIX), only_unused=True)
         elif topic in names and not self._delivery.delayed.is_idle:
             # This comes last, so a deletion that fails drops no message of a topic that remains.
             await store_deletion(self.node, topic, deletion, self._delivery.rules.longest_delay_ms)

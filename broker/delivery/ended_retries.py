@@ -1,6 +1,6 @@
-"""Recognises the retries that waited for their delay when their consumer group was deleted.
+"""Recognises the retries that waited for their delay at a skip, or at their group's deletion.
 
-They are among the delayed messages of all groups, so the deletion stores only its time.
+They are among the delayed messages of all groups, so only the time of that change is stored.
 """
 
 from ledgermq.broker.log.node import BrokerNode

@@ -131,18 +131,9 @@ async def _unreachable(
 
 
 async def of_reset(
-    session: Session,
-    group: str,
-    topic: str,
-    at_ms: int | None,
-    *,
-    skips: bool = True,
-    retry_topics: Collection[str] = (),
+    session: Session, group: str, topic: str, at_ms: int | None, *, skips: bool = True
 ) -> Effects:
-    """A consumer group continues at a time, None for the end; without `skips` it only goes back.
-
-    It also skips the messages of `retry_topics`.
-    """
+    """A consumer group continues at a time, None for the end; without `skips` it only goes back."""
     for effect in await _unreachable(session, [topic]):
         yield effect
     everything = await _queues(session, group)
@@ -150,15 +141,28 @@ async def of_reset(
     for effect in await _moves(session, group, queues, await _offsets_at(session, queues, at_ms)):
         if skips or effect.kind is not Kind.LOSES:
             yield effect
-    for name in retry_topics:
-        queues = _of_topic(everything, name)
-        yield (await _moves(session, group, queues, await _offsets_at(session, queues, None)))[0]
-    moved = {topic, *retry_topics}
-    own = {RETRY_PREFIX + group, _pop_retry_topic(group, topic), *moved}
-    coming = [(queue.topic, at) for queue, at in everything.items() if queue.topic in own]
-    retries = sum(at.kept if name in moved else at.lag for name, at in coming)
-    is_bound = any(at.in_flight and (at.kept or name not in moved) for name, at in coming)
-    yield Effect(Kind.RETRIES, group, topic, retries, is_bound)
+    yield _retries(group, topic, everything)
+
+
+async def of_skip(
+    session: Session, group: str, topic: str, retry_topics: Collection[str]
+) -> Effects:
+    """A consumer group gives up all unfinished messages of a topic and of these retry topics."""
+    for effect in await _unreachable(session, [topic]):
+        yield effect
+    everything, skipped = await _queues(session, group), [topic, *retry_topics]
+    for name in skipped:
+        yield await _loss(session, group, name, _of_topic(everything, name).values())
+    yield _retries(group, topic, {q: at for q, at in everything.items() if q.topic not in skipped})
+
+
+def _retries(group: str, topic: str, queues: _Queues) -> Effect:
+    """Return the retries in these queues that outlast a reset in a topic."""
+    own = {RETRY_PREFIX + group, _pop_retry_topic(group, topic), topic}
+    coming = [(queue.topic, at) for queue, at in queues.items() if queue.topic in own]
+    retries = sum(at.kept if name == topic else at.lag for name, at in coming)
+    is_bound = any(at.in_flight and (at.kept or name != topic) for name, at in coming)
+    return Effect(Kind.RETRIES, group, topic, retries, is_bound)
 
 
 async def of_queue_reset(

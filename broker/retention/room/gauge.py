@@ -157,7 +157,8 @@ class DiskGauge:
             return self._refusal
         if topic == HALF_TOPIC and CHECK_MAX_TIME_TOPIC in self.closed:
             topic = CHECK_MAX_TIME_TOPIC
-        return _REFUSED + refusal_text(self.unread, topic, self._config.broker_cluster_name)
+        cluster = self._config.broker_cluster_name
+        return _REFUSED + refusal_text(self.unread, topic, cluster, self.closed)
 
     def pop_refusal(self, group: str) -> str | None:
         """Why a consumer group may neither pop messages nor renew leases; None if it may."""

@@ -122,9 +122,18 @@ def held_bytes(unread: Unread, hold: Hold, number: int) -> int:
     return unread.sizes.get(hold.topic, 0) * min(number, hold.number) // max(hold.number, 1)
 
 
-def refusal_text(unread: Unread, topic: str, cluster: str) -> str:
-    """Return why a topic takes no sends; see `holders_text`."""
-    return f"the broker's disk needs room, but {holders_text(unread, topic, cluster)}"
+def refusal_text(unread: Unread, topic: str, cluster: str, closed: Collection[str] = ()) -> str:
+    """Return why a topic takes no sends; see `holders_text`.
+
+    If a holder's dead letters are `closed` and larger, the ways out are theirs. They take the room,
+    and the holder cannot finish the messages that it rejects.
+    """
+    text = holders_text(unread, topic, cluster)
+    letters = {DLQ_PREFIX + g for hold in unread.holds if hold.topic == topic for g in hold.groups}
+    names = [topic, *sorted(letters.intersection(closed))]
+    if (largest := max(names, key=lambda name: unread.sizes.get(name, 0))) != topic:
+        text = f"{text.partition('. ')[0]}, and {holders_text(unread, largest, cluster)}"
+    return f"the broker's disk needs room, but {text}"
 
 
 def holders_text(unread: Unread, topic: str, cluster: str) -> str:

@@ -81,6 +81,7 @@ class InvokeResetOffsetRequest(Header):
         timestamp: store time to go back to, ms since 1970; -1 means the end of the queue.
         queue_id: -1 means all queues.
         offset: queue offset to set; -1 means that the timestamp determines it.
+        lmq_discard: ledgermq; also end the topic's popped messages, and its retries in their delay.
     """
 
     topic: str
@@ -89,6 +90,7 @@ class InvokeResetOffsetRequest(Header):
     is_force: bool = False
     queue_id: Int32 = -1
     offset: Int64 = -1
+    lmq_discard: bool | None = None
 
 
 class CloneOffsetsRequest(Header):
