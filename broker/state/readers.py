@@ -1,16 +1,20 @@
 """How far the programs without a consumer group have fetched their queues.
 
 Tools and dashboards pull under the same name as a `Reader`. So a position counts only while it
-keeps advancing, which a look at some messages does not.
+keeps advancing, or while its reader stays at the queue's end. A look at some messages does neither.
 """
 
+import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from ledgermq.base.clock import mono_ms
 
 # A reader runs after so many pulls that have each advanced, with at most this pause between two.
 _ADVANCES, _PAUSE_MS = 8, 10_000
+# It stays at a queue's end once it has asked there for so long, with at most this pause.
+_STAY_MS, _STAY_PAUSE_MS = 10_000, 180_000
 _MAX_QUEUES: Final = 100_000
 
 
@@ -20,12 +24,20 @@ class _Position(NamedTuple):
     pulled_ms: int = 0
 
 
+class _End(NamedTuple):
+    offset: int
+    first_ms: int
+    last_ms: int
+
+
 class Readers:
     """The highest position of any reader in each queue."""
 
     def __init__(self, now_ms: Callable[[], int] = mono_ms) -> None:
         self._now_ms = now_ms
         self._queues: dict[tuple[str, int], _Position] = {}
+        # By `Connection.lost`, and by topic and queue id. A process's clients share a connection.
+        self._ends = WeakKeyDictionary[asyncio.Event, dict[tuple[str, int], _End]]()
 
     def pulled(self, topic: str, offsets: Mapping[int, int]) -> None:
         """Record where the next pulls of a topic begin, by queue id."""
@@ -40,8 +52,37 @@ class Readers:
         while len(self._queues) > _MAX_QUEUES:
             del self._queues[next(iter(self._queues))]
 
-    def running(self) -> Iterator[tuple[str, Mapping[int, int]]]:
-        """Yield each topic with the position of a running reader in one of its queues."""
+    def asked(self, lost: asyncio.Event, queue: tuple[str, int], offset: int, end: int) -> None:
+        """Record the arrival of a pull; `lost` is that of its connection."""
+        now_ms, ends = self._now_ms(), self._ends.setdefault(lost, {})
+        last = ends.get(queue)
+        if last and (offset < last.offset or now_ms - last.last_ms > _STAY_PAUSE_MS):
+            del ends[queue]  # another look begins
+        if offset == end:
+            ends[queue] = _End(offset, ends[queue].first_ms if queue in ends else now_ms, now_ms)
+
+    def forget(self, topic: str) -> None:
+        """Forget the ends of a deleted topic; a new one of its name begins at offset 0."""
+        for ends in self._ends.values():
+            for key in [key for key in ends if key[0] == topic]:
+                del ends[key]
+
+    def at_ends(self) -> dict[str, dict[int, int]]:
+        """Return the topics at whose end a connected reader has asked lately.
+
+        Each has the positions of the readers that stay, by queue id.
+        """
+        found, now_ms = dict[str, dict[int, int]](), self._now_ms()
+        for ends in [ends for lost, ends in self._ends.items() if not lost.is_set()]:
+            for (topic, queue_id), end in ends.items():
+                if now_ms - end.last_ms <= _STAY_PAUSE_MS:
+                    offsets = found.setdefault(topic, {})
+                    if end.last_ms - end.first_ms >= _STAY_MS:
+                        offsets[queue_id] = max(end.offset, offsets.get(queue_id, 0))
+        return found
+
+    def advancing(self) -> Iterator[tuple[str, Mapping[int, int]]]:
+        """Yield each topic with the position of an advancing reader in one of its queues."""
         now_ms = self._now_ms()
         for (topic, queue_id), last in list(self._queues.items()):
             if now_ms - last.pulled_ms > _PAUSE_MS:
