@@ -167,6 +167,7 @@ class BrokerStats:
         topic_put_bytes: size of their records, by topic.
         group_gets: messages delivered, by "topic@group".
         group_get_bytes: size of their records, by "topic@group".
+        on_next_get: by "topic@group", what to call once at the next delivery.
         send_backs: messages that consumers gave back, by "topic@group".
         send_latency: milliseconds from a send request to its acknowledgement.
         boot_ms: start of the broker, ms since 1970.
@@ -183,6 +184,7 @@ class BrokerStats:
         self.topic_put_bytes = NamedCounters(now_ms)
         self.group_gets = NamedCounters(now_ms)
         self.group_get_bytes = NamedCounters(now_ms)
+        self.on_next_get: dict[str, Callable[[], object]] = {}
         self.send_backs = NamedCounters(now_ms)
         self.send_latency = Histogram(_SEND_BUCKETS_MS)
         # By upstream's names, for request 315. Sizes are in bytes.
@@ -216,8 +218,10 @@ class BrokerStats:
         self.got.add(count)
         (self.found if count else self.missed).add(pulls)
         if count:
-            self.group_gets.add(f"{topic}@{group}", count)
-            self.group_get_bytes.add(f"{topic}@{group}", size_bytes)
+            self.group_gets.add(name := f"{topic}@{group}", count)
+            self.group_get_bytes.add(name, size_bytes)
+            if name in self.on_next_get:
+                self.on_next_get.pop(name)()
 
     def growth(self, name: str, key: str) -> list[Growth] | None:
         """Growth in the last minute, hour and day, by upstream's names; None: nothing to count."""
