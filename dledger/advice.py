@@ -1,7 +1,6 @@
 """Describes what a group cannot repair by itself; each function returns "" if all is well."""
 
 from .member_list import configured, is_no_majority
-from .peers import TOO_OLD
 from .server import LogServer
 
 
@@ -40,8 +39,7 @@ def about_wait(node: LogServer) -> str:
 
 def about_releases(node: LogServer) -> str:
     """Return which members run a release that this node refuses."""
-    old = node.members.too_old
-    return TOO_OLD.format(peer=f"each of {', '.join(old)}" if old[1:] else old[0]) if old else ""
+    return node.members.release_refusal
 
 
 def about_bootstrap(node: LogServer) -> str:
