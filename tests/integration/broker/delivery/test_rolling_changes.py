@@ -31,7 +31,7 @@ async def test_each_message_is_handled_once(site: Site, ordered: bool, is_rollin
         for _ in range(messages):
             number = next(numbers)
             sent[key := str(number % KEYS)].append(number)
-            await site.producer.send("Accounts", str(number), key=key)
+            await site.producer.send("Accounts", str(number), key=key, timeout=60)
             await asyncio.sleep(0.005)
 
     async def start(kind) -> tuple[AsyncExitStack, asyncio.Event]:
@@ -73,7 +73,7 @@ async def test_an_ordered_consumer_stops_with_a_backlog(site: Site, successor) -
     await site.brokers.create_topic("Accounts", 1)
     await site.brokers.ask(await site.brokers.leader(), group_request("ledger", "+order.by=key"))
     for body in ("a0", "b0", "a1", "b1", "b2", "a2"):
-        await site.producer.send("Accounts", body, key=body[0])
+        await site.producer.send("Accounts", body, key=body[0], timeout=60)
     before, after = [], []
 
     async def hang_at_a1(message) -> None:

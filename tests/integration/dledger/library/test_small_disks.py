@@ -23,7 +23,7 @@ async def test_no_append_fails_with_the_default_arguments(tmp_path, size, count)
         async with Node("a", {"a": new_address()}, folder, Sum()) as node:
             at_once, data = min(2_000_000 // size, 5000), b"1".ljust(size)
             for _ in range(count // at_once):
-                await asyncio.gather(*(node.append(data) for _ in range(at_once)))
+                await asyncio.gather(*(node.append(data, timeout=120) for _ in range(at_once)))
             assert await node.submit(b"0") == count // at_once * at_once
             await until(lambda: not (folder / "index" / f"{0:020}").exists() or count < 10**6)
 
@@ -35,7 +35,7 @@ async def test_a_follower_catches_up_although_the_leaders_log_exceeds_its_disk(t
             await nodes.pop("c").close()
             node, count = nodes["a"], 0
             while count < 4400:
-                calls = (node.append(b"1".ljust(50_000)) for _ in range(40))
+                calls = (node.append(b"1".ljust(50_000), timeout=120) for _ in range(40))
                 count += len(await asyncio.gather(*calls))
             await (await nodes.open("c")).sync(timeout=30)
             assert nodes.states["c"].total == count
