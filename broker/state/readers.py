@@ -28,6 +28,19 @@ class _End(NamedTuple):
     offset: int
     first_ms: int
     last_ms: int
+    has_moved: bool = False
+
+
+class Staying(NamedTuple):
+    """The readers at the end of a topic.
+
+    Attributes:
+        offsets: the positions of those that stay, by queue id.
+        follows: one of them has got new messages there.
+    """
+
+    offsets: dict[int, int]
+    follows: bool = False
 
 
 class Readers:
@@ -59,7 +72,10 @@ class Readers:
         if last and (offset < last.offset or now_ms - last.last_ms > _STAY_PAUSE_MS):
             del ends[queue]  # another look begins
         if offset == end:
-            ends[queue] = _End(offset, ends[queue].first_ms if queue in ends else now_ms, now_ms)
+            last = ends.get(queue) or _End(offset, now_ms, now_ms)
+            ends[queue] = _End(
+                offset, last.first_ms, now_ms, last.has_moved or offset > last.offset
+            )
 
     def forget(self, topic: str) -> None:
         """Forget the ends of a deleted topic; a new one of its name begins at offset 0."""
@@ -67,18 +83,16 @@ class Readers:
             for key in [key for key in ends if key[0] == topic]:
                 del ends[key]
 
-    def at_ends(self) -> dict[str, dict[int, int]]:
-        """Return the topics at whose end a connected reader has asked lately.
-
-        Each has the positions of the readers that stay, by queue id.
-        """
-        found, now_ms = dict[str, dict[int, int]](), self._now_ms()
+    def at_ends(self) -> dict[str, Staying]:
+        """Return the topics at whose end a connected reader has asked lately."""
+        found, now_ms = dict[str, Staying](), self._now_ms()
         for ends in [ends for lost, ends in self._ends.items() if not lost.is_set()]:
             for (topic, queue_id), end in ends.items():
                 if now_ms - end.last_ms <= _STAY_PAUSE_MS:
-                    offsets = found.setdefault(topic, {})
+                    offsets, follows = found.setdefault(topic, Staying({}))
                     if end.last_ms - end.first_ms >= _STAY_MS:
                         offsets[queue_id] = max(end.offset, offsets.get(queue_id, 0))
+                        found[topic] = Staying(offsets, follows or end.has_moved)
         return found
 
     def advancing(self) -> Iterator[tuple[str, Mapping[int, int]]]:

@@ -114,7 +114,7 @@ class QueueReads(ABC):
 
 
 class Reader(QueueReads):
-    """Reads queues without a consumer group: brokers store nothing about it.
+    """Reads queues without a consumer group: brokers store no offsets for it.
 
     An account needs SUB for the topic, and for the group TOOLS_CONSUMER.
 
