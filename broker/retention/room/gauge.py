@@ -327,7 +327,9 @@ class DiskGauge:
         """Apply a decision of the policy, which has used this survey."""
         before, closed = self.closed, action.closed
         self.action, self.unread, self.closed = action, unread, closed
-        if topic := self._largest([name for name in closed if name not in before]):
+        if self._config.is_slave:
+            pass  # it takes no sends, and reports a lack of room when it stops copying
+        elif topic := self._largest([name for name in closed if name not in before]):
             log.error("sends to %s are refused: %s", topic, self.topic_refusal(topic))
         elif before and not closed:
             log.warning("unread messages no longer refuse the sends to any topic")
@@ -388,9 +390,9 @@ class DiskGauge:
         self.due_pos = self.measured.end_pos + self.step_bytes
         self.judged_pos = self.staged_pos() + self.step_bytes
         reason = None if self.takes(Append.SEND) else self._reason(is_own=taken[0] < Append.SEND)
-        if reason and not self._refusal:
+        if reason and not (self._refusal or self._config.is_slave):
             log.error("sends are refused from now on: %s", reason)
-        elif self._refusal and not reason:
+        elif self._refusal and not (reason or self._config.is_slave):
             log.warning("sends are accepted again: the disk is %.1f%% full", self.use.ratio * 100)
         self._refusal = reason and _REFUSED + reason
         if reason or self.closed or self.action.blocking:  # room may return without an append
