@@ -77,6 +77,7 @@ class Replication(BrokerService):
             return
         tables = TablesCopier(
             node,
+            self._engine.slave_room,
             lambda: follower.master and follower.master.clients,
             self._sign,
             self._security.client,

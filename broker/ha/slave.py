@@ -13,7 +13,6 @@ from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.dial import dial
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.log.record_head import START
-from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.rpc.security import PeerSecurity, no_secret, other_secret
 from ledgermq.remoting.bodies.route import PEER_SECRET, KVTable
@@ -38,8 +37,10 @@ from .protocol import (
 log = logging.getLogger(__name__)
 
 _RETRY_S = 1.0
+_ROOM_POLL_S = 0.02
 _ASK_TIMEOUT_MS = 3000
 _READ_BYTES = 256 << 10
+_FULL = "the disk of this slave is full"
 
 
 class MasterAddress(NamedTuple):
@@ -140,6 +141,8 @@ class Follower:
             overlap = await slave.read_log(begin, own.end - begin)
         elif begin != own.begin:
             slave.begin_at(begin)
+        # A master waits for a connected slave, so a full one stays away.
+        await self._await_room(slave.slave_room.wanted_bytes, 0)
         incoming = IncomingLog(begin, overlap, slave.segment_bytes, is_new=not theirs.end)
         async with asyncio.timeout(_ASK_TIMEOUT_MS / 1000):
             reader, writer = await self._connect(master.slaves)
@@ -220,11 +223,13 @@ class Follower:
             if not data:
                 raise ReplicationError("it has closed the connection")
             heard_s, self.heard_ms = loop.time(), wall_ms()
-            self._check_room()
             end = 0
             for pos, part in parts.feed(data):
                 for records in incoming.feed(pos, part):
+                    await self._await_room(len(records), HEARTBEAT_S)
                     await self._slave.before_copy(records)
+                    if self._slave.gauge.staged_pos() < end:  # a write has failed meanwhile
+                        raise ReplicationError(_FULL)
                     self._slave.copy(records)
                     end = START.unpack_from(records)[2] + len(records)
                 if self._writer is None and incoming.is_compared:
@@ -233,15 +238,28 @@ class Follower:
             # The log writes at the end of this loop iteration.
             await asyncio.sleep(0)
             if self._slave.end_pos < end:
-                raise ReplicationError("the disk of this slave is full, or this slave stops")
+                raise ReplicationError(f"{_FULL}, or this slave stops")
 
-    def _check_room(self) -> None:
-        """Leave a held disk the room that the removal of its files needs."""
-        gauge = self._slave.gauge
-        if gauge.end_pos >= gauge.due_pos:
+    async def _await_room(self, size: int, timeout_s: float) -> None:
+        """Wait until removals have made room for records of so many bytes.
+
+        Raises:
+            ReplicationError: they have not.
+        """
+        gauge, room, now_s = (
+            self._slave.gauge,
+            self._slave.slave_room,
+            asyncio.get_running_loop().time,
+        )
+        room.wanted_bytes, end_s = size, now_s() + timeout_s
+        if gauge.end_pos >= gauge.due_pos or room.is_full:
             gauge.measure()
-        if gauge.action.blocking and (reason := gauge.refusal(Append.COPY)):
-            raise ReplicationError(reason)
+        while room.is_full:
+            if now_s() >= end_s:
+                raise ReplicationError(gauge.refusal() or _FULL)
+            gauge.measure_soon()
+            await asyncio.sleep(_ROOM_POLL_S)
+        room.wanted_bytes = 0
 
     async def close(self) -> None:
         """Stop copying."""

@@ -17,14 +17,15 @@ Source: SlaveSynchronize of RocketMQ.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import cancel_all, wait_up_to
-from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.standalone.slave_node import SlaveNode
+from ledgermq.broker.standalone.slave_room import SlaveRoom
 from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op
@@ -173,12 +174,14 @@ class TablesCopier:
     def __init__(
         self,
         node: SlaveNode,
+        room: SlaveRoom,
         master: Callable[[], str | None],
         sign: Sign | None = None,
         tls: ClientTls | None = None,
     ) -> None:
         """`master` returns the master's address for clients, None: not known; `sign` signs."""
         self._node = node
+        self._room = room
         self._master = master
         self._client = RemotingClient(sign=sign, tls=tls)
         self._task: asyncio.Task[None] | None = None
@@ -186,11 +189,10 @@ class TablesCopier:
         self._once = LogOnce(log)
         # The end of the master's log and its offsets, from a time that this log has not reached.
         self._early: tuple[int, FlatOffsets] = 0, {}
-        # Likewise, the begin and the end of its log.
-        self._bounds = 0, 0
 
     def start(self) -> None:
         """Copy now, then at intervals."""
+        self._room.ask_master = self._ask_for_removals
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def copy_soon(self) -> None:
@@ -229,7 +231,7 @@ class TablesCopier:
             place, report = node.skip_reports.popitem()
             if table.lmq_rows is not None:  # a Java master would store it as an offset
                 await self._commit(address, *place, SKIP_REPORT_ID, report)
-        figures = await ask(client, address, RequestCode.GET_BROKER_RUNTIME_INFO, KVTable)
+        masters_end = await self._follow_bounds(address)
         here = node.for_master
         for key, offset in list(here.items()):
             if ahead_of(offsets, {key: offset}):
@@ -242,23 +244,22 @@ class TablesCopier:
         )
         # A full slave gets no further log, so only these can end its holds.
         node.masters_offsets = offsets
-        bounds = [
-            whole_number(figures.table.get(f"commitLog{n}Offset", "")) for n in ("Min", "Max")
-        ]
-        self._follow_begin(*bounds)
-        offsets = self._covered(offsets, bounds[1])
+        offsets = self._covered(offsets, masters_end)
         node.adopt(changes(node.metadata, Tables(topics, groups, offsets), here))
 
-    def _follow_begin(self, begin: int, end: int) -> None:
-        """Release the files that the master has removed, once this log has their parcels.
+    async def _follow_bounds(self, address: str) -> int:
+        """Follow the master's removals, and return the end of its log."""
+        figures = await ask(self._client, address, RequestCode.GET_BROKER_RUNTIME_INFO, KVTable)
+        begin, end = (
+            whole_number(figures.table.get(f"commitLog{n}Offset", "")) for n in ("Min", "Max")
+        )
+        self._room.follow(begin, end)
+        return end
 
-        A slave that lacks the room for those cannot wait for them.
-        """
-        node = self._node
-        if end <= node.end_pos or node.gauge.refusal(Append.COPY):
-            node.masters_begin_pos, self._bounds = begin, (begin, end)
-        elif self._bounds[1] <= node.end_pos:
-            node.masters_begin_pos, self._bounds = self._bounds[0], (begin, end)
+    async def _ask_for_removals(self) -> None:
+        if (address := self._master()) is not None:
+            with suppress(LedgerMQError):  # `_run` reports a master that does not answer
+                await self._follow_bounds(address)
 
     def _covered(self, offsets: FlatOffsets, end: int) -> FlatOffsets:
         """Hold the master's offsets back unless this log has reached `end`, the master's end.

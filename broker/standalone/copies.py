@@ -77,11 +77,17 @@ class Copies:
         self.held.pop(slave, None)
         self._changed.set()
 
-    async def wait_for_all(self, end: int, timeout_s: float) -> None:
+    def wake(self) -> None:
+        """Let `wait_for_all` call its `may_wait` again."""
+        self._changed.set()
+
+    async def wait_for_all(
+        self, end: int, timeout_s: float, may_wait: Callable[[], bool] = lambda: True
+    ) -> None:
         """Wait until all connected slaves have the log up to `end`, or the time has passed."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while any(held < end for held in self.held.values()):
+                while any(held < end for held in self.held.values()) and may_wait():
                     self._changed.clear()
                     await self._changed.wait()
 

@@ -256,6 +256,37 @@ async def test_brokers_free_a_disk_whose_last_bytes_another_program_takes(
         await drain(cluster, "Tasks", {0})
 
 
+@pytest.mark.parametrize("mode", ["sync", "async"])
+async def test_a_slave_follows_a_carrying_master_and_frees_its_full_disk(tmp_path, mode):
+    conf = {key: str(value) for key, value in CONF.items()}
+    conf["mappedFileSizeCommitLog"] = str(4 * FILE_BYTES)
+    cluster = Masters(tmp_path, ["broker-a", "broker-a-s"], conf=f"2m-2s-{mode}", extra_conf=conf)
+    master, slave = cluster.nodes
+
+    async def send_clicks(disks):
+        async with Producer("shop", cluster.name_server) as producer:
+            for _ in range(int(disks * 64 * FILE_BYTES / 50_000)):
+                await producer.send("Clicks", os.urandom(50_000))
+                await asyncio.sleep(0.01)
+        await until(lambda: has_equal_logs(cluster), 20, "equal logs")
+
+    with ExitStack() as stack:
+        for node in cluster.nodes:
+            stack.enter_context(small_disk(node.folder / "store", 64 * FILE_BYTES))
+        stack.enter_context(cluster)
+        await create(cluster, "Clicks")
+        await create(cluster, "Tasks", kept=True)
+        sent = await fill(cluster, "Tasks", 50_000, 0.25)
+        await send_clicks(1.5)
+        logs = "".join(path.read_text() for path in slave.folder.glob("logs/**/*.log"))
+        assert "the master is not followed" not in logs
+        if mode == "async":
+            take_last_bytes(slave)
+            await send_clicks(1)
+        cluster.kill9(master)
+        await drain(cluster, "Tasks", sent, Consumer)
+
+
 @pytest.mark.parametrize("has_snapshot", [True, False])
 async def test_a_follower_lacks_the_room_for_the_record_of_a_removal(tmp_path, has_snapshot):
     with brokers(tmp_path, 3, [80] * 3, mappedFileSizeCommitLog=4 << 20) as cluster:

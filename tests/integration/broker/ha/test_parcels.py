@@ -9,13 +9,15 @@ from typing import Any
 
 import pytest
 
+from ledgermq.broker.ha import tables
 from ledgermq.broker.ha.protocol import READS_PARCELS, encode_position
 from ledgermq.broker.ha.replication import Replication
 from ledgermq.broker.standalone import known_slaves
 from ledgermq.broker.store_tools.backup import back_up, restore
 from ledgermq.broker.store_tools.export_store import write_java_store
 from ledgermq.dledger.errors import CallerError
-from ledgermq.remoting.bodies.route import MISSING_COPIES
+from ledgermq.remoting.bodies.route import MISSING_COPIES, DiskState
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.names import PARCEL_TOPIC
 from tests.integration.broker.ha.test_replication import Pair, pair  # noqa: F401
 from tests.support import until
@@ -32,6 +34,9 @@ from tests.support.parcels import (
 )
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker, standalone_config
+
+# So many messages fill four log files.
+DENSE = 220
 
 
 @pytest.fixture(autouse=True)
@@ -141,6 +146,108 @@ async def test_a_slave_keeps_a_file_until_it_has_its_parcels(both: Pair) -> None
     await both.tables()
     await both.tables()
     assert slave.app.node.masters_begin_pos == 0
+
+
+async def follows(both: Pair, bodies: list[bytes]) -> None:
+    """Send until the master's log is replaced twice; the slave must always have the backlog."""
+    master, slave = both.master, both.slave
+    for _ in range(2):
+        end_pos = master.master.end_pos
+        while master.master.begin_pos < end_pos:
+            if (
+                await send_filler(master.ask, master.app)
+            ).code == ResponseCode.SERVICE_NOT_AVAILABLE:
+                await until(master.app.node.room, what="room for sends")
+            await until(lambda: slave.master.dispatched_pos == master.master.end_pos)
+            assert slave.master.gauge.use.free > 0
+            await slave.master.parcels.catalog.scan()
+            assert slave.master.parcels.first_offset(("T", 0)) == 0
+    assert await served(slave) == bodies
+
+
+@pytest.mark.parametrize("role", ["SYNC_MASTER", "ASYNC_MASTER"])
+@pytest.mark.parametrize("has_group", [True, False])
+@pytest.mark.thorough
+async def test_a_slave_with_an_equal_disk_follows_a_carrying_master(
+    both: Pair, disks: dict[str, int], monkeypatch: pytest.MonkeyPatch, role: str, has_group: bool
+) -> None:
+    master, slave = both.master, both.slave
+    disks["/slave/"] = DISK_BYTES
+    monkeypatch.setattr(tables, "INTERVAL_S", 600)
+    bodies = await with_backlog(master, DENSE, broker_role=role)
+    if not has_group:
+        await master.done(
+            RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "CG", "cleanOffset": "true"}
+        )
+    await slave.start(**CARRYING)
+    await copied(both)
+    await follows(both, bodies)
+
+
+@pytest.mark.thorough
+async def test_a_returning_slave_removes_no_file_before_it_has_its_parcels(
+    both: Pair, disks: dict[str, int]
+) -> None:
+    master, slave = both.master, both.slave
+    # On these disks, a master can count a file that it has just removed as free twice.
+    disks["/slave/"] = DISK_BYTES + FILE_BYTES
+    bodies = await with_backlog(master, DENSE)
+    await slave.start(**CARRYING)
+    await fill_until(master.ask, master.app, lambda: master.master.end_pos > 12 * FILE_BYTES)
+    await copied(both)
+    await slave.stop()
+    await fill_until(master.ask, master.app, lambda: master.master.begin_pos >= 9 * FILE_BYTES)
+    await slave.start()
+
+    async def has_all() -> bool:
+        await slave.master.parcels.catalog.scan()
+        assert slave.master.parcels.first_offset(("T", 0)) == 0
+        return slave.master.dispatched_pos == master.master.end_pos
+
+    await until(has_all, what="a slave with all")
+    assert await served(slave) == bodies
+
+
+@pytest.mark.thorough
+async def test_a_full_slave_stays_away_until_the_masters_log_fits(
+    both: Pair, disks: dict[str, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    master, slave = both.master, both.slave
+    disks["/slave/"] = DISK_BYTES // 2
+    monkeypatch.setattr("ledgermq.broker.ha.slave.HEARTBEAT_S", 0.2)
+    bodies = await with_backlog(master, DENSE)
+    await slave.start(**CARRYING)
+    await copied(both)
+    await fill_until(master.ask, master.app, lambda: master.master.end_pos > 10 * FILE_BYTES)
+    await until(lambda: not master.master.copies.held, what="a disconnection")
+    assert slave.master.gauge.state is DiskState.FULL
+    assert await served(slave) == bodies
+    await master.commit(len(bodies))
+    await copied(both)
+
+
+@pytest.mark.thorough
+async def test_a_smaller_slave_is_not_stopped_by_a_topic_that_nobody_reads(
+    both: Pair, disks: dict[str, int]
+) -> None:
+    master, slave = both.master, both.slave
+    disks |= {"/master/": 100 * DISK_BYTES, "/slave/": DISK_BYTES}
+    await master.start(**CARRYING)
+    await master.create_topic("T")
+    await master.fill(20)
+    await slave.start(**CARRYING)
+    await copied(both)
+    await fill_until(master.ask, master.app, lambda: master.master.end_pos > 2 * DISK_BYTES)
+    await copied(both)
+
+
+@pytest.mark.thorough
+async def test_a_silent_slave_does_not_stop_an_asynchronous_master(both: Pair) -> None:
+    master = both.master
+    bodies = await with_backlog(master, DENSE, slave_timeout_ms=600_000)
+    async with silent_slave(master, READS_PARCELS + encode_position(1)):
+        await carried(master)
+    assert await served(master) == bodies
 
 
 @pytest.mark.parametrize("lost", [("consumequeue",), ("consumequeue", "snapshot", "checkpoint")])
