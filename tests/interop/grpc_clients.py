@@ -68,6 +68,8 @@ def grpc_client(
         ClientMissingError, JavaMissingError: the client could not be fetched.
     """
     argv, environment = LANGUAGES[language](home)
+    if language == "node" and tls:  # Node.js refuses an IP address as the server's name
+        endpoint = endpoint.replace("127.0.0.1", "localhost")
     argv += [endpoint, *(["tls"] if (language in ("java", "go") if tls is None else tls) else [])]
     if keys is not None:
         environment |= {

@@ -71,9 +71,7 @@ def test_grpc_clients_have_the_rights_of_their_account(
     encrypted: tuple[Node, dict[str, str]], tmp_path: Path, language: str
 ) -> None:
     proxy, trust = encrypted
-    # Node.js refuses an IP address as the server's name.
-    address = f"localhost:{proxy.port}" if language == "node" else proxy.address
-    client = partial(grpc_client, language, address, tmp_path, tls=True, variables=trust)
+    client = partial(grpc_client, language, proxy.address, tmp_path, tls=True, variables=trust)
     try:
         with client(keys=APP) as session:
             session.run(f"consume,topic=Orders,group=orders,tag={language}")
