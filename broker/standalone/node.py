@@ -327,13 +327,14 @@ class StandaloneNode(BrokerNode):
             await self._try(
                 tables.users.save, tables.save_offsets, tables.save_topics, tables.save_groups
             )
+        if self._retry is None:  # all are saved; the success of a single table would not show that
+            self._once.reset()
 
     async def _try(self, *savings: Callable[[], Awaitable[None]]) -> None:
         """Save in the background; after a full disk, try again later."""
         try:
             for saving in savings:
                 await saving()
-            self._once.reset()
         except DiskFullError as e:
             self._once.error("topics, groups, users or offsets are in memory only: %s", e, key="")
             self._save_later()
