@@ -48,7 +48,7 @@ class FakeLog:
         self.snapshots = SnapshotStore(folder / "snapshot", self.host.disk)
         self.begin = Begin(0, 0, -1, 0)
         self.early_begin = 0
-        self.core = SimpleNamespace(standing=Standing.MEMBER)
+        self.core = SimpleNamespace(standing=Standing.MEMBER, commit=1 << 62)
         self.stopped = False
         self.data = bytearray()
         self.places: list[tuple[int, int]] = []
