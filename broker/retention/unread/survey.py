@@ -103,9 +103,10 @@ class HoldSurvey:
         unkept_pos = max(scope.unkept_pos, self._engine.node.masters_begin_pos)
         unread = await self._add_up(by_queue, scope._replace(unkept_pos=unkept_pos))
         unread = await self._with_unheld_pops(unread)
+        overdue = await self._overdue(unread, by_queue)
         if self._popped.interruptions != interruptions:
             raise not_leader()
-        return unread._replace(waiting=waiting, overdue=self._overdue(unread, by_queue))
+        return unread._replace(waiting=waiting, overdue=overdue)
 
     async def _with_unheld_pops(self, unread: Unread) -> Unread:
         """Add `Unread.unheld_bytes`, by the mean size of a queue's messages, and `unheld`."""
@@ -120,10 +121,15 @@ class HoldSurvey:
             await budget.pause()
         return unread._replace(unheld_bytes=int(size), unheld=carried)
 
-    def _overdue(self, unread: Unread, by_queue: dict[QueueKey, list[Part]]) -> dict[QueueKey, int]:
+    async def _overdue(
+        self, unread: Unread, by_queue: dict[QueueKey, list[Part]]
+    ) -> dict[QueueKey, int]:
         """Return `Unread.overdue`. A copy replaces its original only if nobody else holds that."""
         most, found = self._config.mapped_file_size_commit_log // _FILE_BYTES_PER_OVERDUE, {}
-        for key, first in unread.firsts.items():
+        popped = dict.fromkeys(queue[1:] for queue in self._popped.invisible_queues())
+        for key in (key for key in popped if key in unread.firsts):
+            await budget.pause()
+            first = unread.firsts[key]
             own, *others = sorted(by_queue[key], key=lambda part: part.first)
             stop = self._popped.after_overdue(GroupQueue(own.group, *key), most)
             if (stop := min([stop, first + most, *(part.first for part in others)])) > first:

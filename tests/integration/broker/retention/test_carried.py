@@ -8,6 +8,7 @@ import pytest
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.retention.parcels.catalog import PARCEL_QUEUE
+from ledgermq.broker.retention.room.holds import Scope
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_records, join_properties
@@ -265,3 +266,18 @@ async def test_reserve_time_ends_carried_messages(
         await remove_files(group)
         assert numbers(await pull(group, 3)) == [3, 4]
         await ask(group, request(Code.QUERY_MESSAGE, {"topic": "T", "key": "k0", **ALL_TIMES}), 22)
+
+
+async def test_retries_without_room_get_their_copies_when_their_file_goes(broker: Broker) -> None:
+    leader = await leader_of(broker)
+    leader.engine.gauge.retry_refusal = lambda *_, **__: "the disk is full"
+    await send(broker, range(5))
+    assert numbers(await ask(broker, pop_request(maxMsgNums=3, invisibleTime=1))) == [0, 1, 2]
+
+    async def is_overdue() -> bool:
+        return (await leader._find_unread(Scope())).overdue == {("T", 0): 3}
+
+    await until(is_overdue)
+    await remove_files(broker)
+    assert numbers(await pull(broker, 3)) == [3, 4]
+    assert sorted(numbers(await ask(broker, pop_request()))) == [0, 1, 2, 3, 4]
