@@ -151,4 +151,5 @@ FOUND = [
     Found(0xAB6, "the same with a node that was cut off"),
     Found(0xE31, "simulation: the operator did not free a disk that an admission needed"),
     Found(0xBF5, "the same, and that follower removed no file before it had reached its snapshot"),
+    Found(0xBEA, "simulation: a leader whose address another machine had was expected to count"),
 ]

@@ -215,10 +215,13 @@ class Group:
         self.observer.after_step(name, core, event, effects)
 
     def _check_leases(self, name: NodeId, term: int) -> None:
-        """No earlier leader has a lease when a member is elected with the votes of a majority."""
+        """No earlier leader has a lease when a member is elected with the votes of a majority.
+
+        A leader counts as dead if another machine has taken its address (docs/adr/0006).
+        """
         if self.members[name].replica.log.core.bootstraps or self.is_replacing:
             return
-        for other in self.all:
+        for other in (one for one in self.all if self.world.net.reaches(one.machine)):
             log = other.replica.log if other.alive and other.replica else None
             if log and log.is_leader and log.core.term < term and log.has_lease():
                 raise ViolationError("lease_is_exclusive", f"{other.name} has one in term {term}")

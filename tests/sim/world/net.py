@@ -81,6 +81,10 @@ class SimNet:
         """Connect a machine."""
         self._hosts[machine.host] = machine
 
+    def reaches(self, machine: Machine) -> bool:
+        """Return whether a machine's address leads to it, and not to another one."""
+        return self._hosts.get(machine.host) is machine
+
     def remove(self, machine: Machine) -> None:
         """Release a machine's address, before it takes another one."""
         del self._hosts[machine.host]
