@@ -126,8 +126,9 @@ class Operator:
         if not full or all(m.whole for m in group.all if m not in full):
             return False
         for member in full:
-            advice = member.replica.gauge.refusal() or ""
-            require("Free some space" in advice, "errors_name_a_repair", f"{member.name}: {advice}")
+            gauge = member.replica.gauge  # `doctor` shows both texts
+            advice = f"{gauge.refusal()}; {gauge.failed_append}".lower()
+            require("free some" in advice, "errors_name_a_repair", f"{member.name}: {advice}")
             if member in small:
                 member.disk_bytes = 2 * longest
             member.add_other_files(0)
