@@ -116,6 +116,7 @@ class Follower:
                 return
             except (LedgerMQError, OSError, EOFError, TimeoutError) as e:
                 self._tell(f"the master is not followed: {e or 'it is silent, or has closed'}")
+                self._slave.gauge.hurry()  # other files may have taken the room since the last look
             self._found.clear()
             self._find_master()
             try:
