@@ -175,7 +175,9 @@ class DiskGauge:
         A group without retries gets a little more, because nothing else would reach its workers.
         """
         action, work, spare = self.action, self.action.demands.work, self._beyond_work()
-        if 0 <= spare < size + work / 4 and (spare < size + work / 8 or self._has_retries(group)):
+        # The removal that frees the originals of parcels may need further copies first.
+        left = min(spare, self.room_for_copies() - work) - size if spare >= 0 else math.inf
+        if left < work / 4 and (left < work / 8 or self._has_retries(group)):
             return self._refusal or _REFUSED + self._reason(is_own=True)
         if action.blocking and group in self.unread.helpers:
             topics = tuple(t for t in topics if spare >= 0 and not t.startswith(DLQ_PREFIX))
