@@ -163,6 +163,8 @@ async def test_slow_nodes_are_ready_while_commits_can_rely_on_them(
         await until(lambda: all(app.log.core.votes for app in group.apps.values()))
         for pid, name in enumerate(group.peers, 1):
             show_process(proc, pid, "mqbroker", group.config(name).listen_port)
+        # The followers may connect to each other only after they have their votes.
+        await until(lambda: asyncio.to_thread(lambda: not any(t for _, t in ready.states())))
         for slow in group.peers:
             monkeypatch.setattr(RaftCore, "laggards", {slow: "its fsyncs take 500 ms"})
             found = await asyncio.to_thread(lambda: [*ready.states()])
