@@ -124,7 +124,10 @@ class HoldSurvey:
     async def _overdue(
         self, unread: Unread, by_queue: dict[QueueKey, list[Part]]
     ) -> dict[QueueKey, int]:
-        """Return `Unread.overdue`. A copy replaces its original only if nobody else holds that."""
+        """Return `Unread.overdue`.
+
+        It omits the messages that a second group holds too, because a parcel must take those.
+        """
         most, found = self._config.mapped_file_size_commit_log // _FILE_BYTES_PER_OVERDUE, {}
         popped = dict.fromkeys(queue[1:] for queue in self._popped.invisible_queues())
         for key in (key for key in popped if key in unread.firsts):
