@@ -141,6 +141,8 @@ class StandaloneCleaner(Cleaner):
     def start(self) -> None:
         """Measure the disk now; check the files after each interval."""
         self.gauge.measure()
+        if self.carrier is not None:
+            self.lead()
         self._task = asyncio.create_task(self.gauge.repeat(self.check, self._on_stop))
 
     @override

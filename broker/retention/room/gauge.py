@@ -174,13 +174,15 @@ class DiskGauge:
         that fails makes copies without end, so they leave the working room, unless that is gone.
         A group without retries gets a little more, because nothing else would reach its workers.
         """
-        action, work, spare = self.action, self.action.demands.work, self._beyond_work()
+        is_helper = bool(self.action.blocking) and group in self.unread.helpers
+        is_needed = is_helper and self._beyond_work() < 0
+        work = 0 if is_needed else self.action.demands.work
         # The removal that frees the originals of parcels may need further copies first.
-        left = min(spare, self.room_for_copies() - work) - size if spare >= 0 else math.inf
+        left = min(self.slack(Append.RESCUE), self.room_for_copies()) - work - size
         if left < work / 4 and (left < work / 8 or self._has_retries(group)):
             return self._refusal or _REFUSED + self._reason(is_own=True)
-        if action.blocking and group in self.unread.helpers:
-            topics = tuple(t for t in topics if spare >= 0 and not t.startswith(DLQ_PREFIX))
+        if is_helper:
+            topics = tuple(t for t in topics if not (is_needed or t.startswith(DLQ_PREFIX)))
             refusal = self.refusal(Append.RELEASE)
         else:
             refusal = self.refusal(Append.COPY)

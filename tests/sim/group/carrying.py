@@ -19,11 +19,12 @@ from tests.support.requests import group_request, topic_request
 from .client import Client, spawn
 from .consumer import Consumer
 from .deliveries import Sent
+from .failing import RETRIED, FailingGroups
 from .faults import Trouble, restart
 from .faults_disk import lose_power
 from .marks import Mark
 from .producer import QUEUES, Producer
-from .run_settings import changes_members
+from .run_settings import changes_members, has_failing_workers
 from .subscriptions import Subscription
 from .worker import Worker, read_unread
 
@@ -51,6 +52,8 @@ _STREAM_BYTES = 40_000
 _PACE_S = 0.15
 _MAX_CRASHES = 4
 _SET_UP_US = 20 * S
+# Workers fail for so long after the last fault.
+_OUTAGE_US = 5 * S
 _QUIET_US, _COPIES_END_US = 2 * S, 30 * S
 # The bound of the second rule. It includes the longest invisible time.
 RECOVERY_US = 40 * S
@@ -73,6 +76,12 @@ class Carrying:
         self._shares[STREAM] = 0.3
         for to in rng.sample([*_WORKED[1:], rng.choice(_UNCLAIMED)], rng.choice((1, 1, 2))):
             self._shares[to] = rng.choice((0.2, 0.4, 1, 1))
+        self._failing, self._worked = None, _WORKED
+        if has_failing_workers(group.seed):
+            pops = [rng.random() < 0.7 for _ in range(rng.choice((1, 1, 2)))]
+            self._failing = FailingGroups(group, rng, pops, rng.choice((1, 8)))
+            self._failing.failing_share = rng.choice((1, 1, 0.9, 0.5))
+            self._shares[RETRIED], self._worked = rng.choice((0.3, 1, 1)), (*_WORKED, RETRIED)
         self._sent: dict[Subscription, list[Sent]] = {to: [] for to in self._shares}
         self._workers = [
             Worker(group, rng, STREAM),
@@ -108,6 +117,12 @@ class Carrying:
             await self._insist(topic_request(to.topic, QUEUES, attributes=to.attributes or None))
         for to in (*_WORKED, FAILING):
             await self._insist(group_request(to.group))
+        if self._failing:
+            for command in self._failing.requests():
+                await self._insist(command)
+            for coroutine in self._failing.workers():
+                self._spawn(coroutine)
+            await asyncio.sleep(1)  # a group that joins later does not hold what another has read
         for to in list(self._shares)[1:]:
             while self._unread_bytes(to) < min(self._shares[to] / 2, 0.15) * self._disk_bytes:
                 if not await self._send(to):
@@ -205,16 +220,20 @@ class Carrying:
         """Check the rules, first with the workers alone, then with readers for all topics."""
         group = self._group
         self._is_troubled = False
-        self._await_last_copy()
+        if self._failing:  # its retries are appends, so the copies go on
+            self._world.run(_OUTAGE_US)
+            self._failing.failing_share = 0
+        else:
+            self._await_last_copy()
         self._workers[1].pause_s = 0
         for consumer in self._consumers:
             consumer.is_draining = True
         if sum(map(self._unread_bytes, _UNCLAIMED)) < _HARMLESS_SHARE * self._disk_bytes:
-            self._check_sends(_WORKED)
+            self._check_sends(self._worked)
         for to in (ORPHAN, DELETED):
             self._spawn(Worker(group, self._rng, to).run())
         self._spawn(Worker(group, self._rng, FAILING, replays=True).run())
-        self._check_sends((*_WORKED, FAILING, ORPHAN))
+        self._check_sends((*self._worked, FAILING, ORPHAN))
         for member in group.members.values():
             member.add_other_files(0)
         self._await(lambda: not group.deliveries.missing(), RECOVERY_US)

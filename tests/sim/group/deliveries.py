@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from ledgermq.broker.retention.room.holds import WAITING_TOPICS
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_record, peek_record
+from ledgermq.remoting.names import RETRY_PREFIX
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS
 
@@ -30,6 +31,7 @@ class Sent:
         owed: the broker has acknowledged it, and no recall or rollback may have cancelled it.
         cancelled: why no consumer may receive it; "" if one may.
         consumed: a consumer has sent its acknowledgement.
+        handled_by: the consumer groups that no longer need it, if it has several.
         level: its priority level, in a topic with priorities.
     """
 
@@ -39,6 +41,7 @@ class Sent:
     owed: bool = False
     cancelled: str = ""
     consumed: bool = False
+    handled_by: frozenset[str] = frozenset()
     level: int = 0
 
     def __str__(self) -> str:
@@ -110,7 +113,8 @@ class Deliveries:
         may_need_room = any(member.was_short_of_room for member in self._group.members.values())
         hours = config.file_reserved_hours if may_need_room else 24 * config.unread_reserved_days
         for sent in self.missing():
-            newest = truth.by_body[sent.body][-1]
+            ended = tuple(RETRY_PREFIX + group for group in sent.handled_by)
+            *_, newest = (p for p in truth.by_body[sent.body] if not p.topic.startswith(ended))
             if truth.last_index(newest) < index and newest.topic not in WAITING_TOPICS:
                 age_ms = leader.machine.right_ms - peek_record(newest.record).store_timestamp_ms
                 is_old = age_ms + _DRIFT_MS > hours * HOUR_MS and not sent.to.kept

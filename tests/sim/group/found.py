@@ -132,8 +132,8 @@ BEFORE_RIVALS = [
 BEFORE_CARRYING = [
     *BEFORE_RIVALS,
 ]
-# Add a new seed here.
-FOUND = [
+# None of these seeds has the workers of `failing.py`.
+BEFORE_FAILING = [
     *BEFORE_CARRYING,
     Found(0x822, "two full nodes handed over to each other, and each took further sends"),
     Found(0x843, "a new leader took sends into the working room before its first survey"),
@@ -152,4 +152,8 @@ FOUND = [
     Found(0xE31, "simulation: the operator did not free a disk that an admission needed"),
     Found(0xBF5, "the same, and that follower removed no file before it had reached its snapshot"),
     Found(0xBEA, "simulation: a leader whose address another machine had was expected to count"),
+]
+# Add a new seed here.
+FOUND = [
+    *BEFORE_FAILING,
 ]

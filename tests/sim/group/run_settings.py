@@ -5,6 +5,7 @@ from random import Random
 
 from .found import (
     BEFORE_CARRYING,
+    BEFORE_FAILING,
     BEFORE_HOLDS,
     BEFORE_KEYS,
     BEFORE_LIMITS,
@@ -110,6 +111,12 @@ def has_carrying(seed: int) -> bool:
     """Return whether unread messages fill small disks: in one of eleven runs without `Traffic`."""
     is_chosen = seed % 11 == 3 and not has_clients(seed) and seed not in _BEFORE_LIMITS
     return is_chosen and all(found.seed != seed for found in BEFORE_CARRYING)
+
+
+def has_failing_workers(seed: int) -> bool:
+    """Return whether the workers of a backlog fail for a while: in every second carrying run."""
+    is_chosen = has_carrying(seed) and seed // 44 % 2 == 1
+    return is_chosen and all(found.seed != seed for found in BEFORE_FAILING)
 
 
 def changes_members(seed: int) -> bool:

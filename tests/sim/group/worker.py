@@ -57,6 +57,7 @@ class Worker:
         self._forward, self._rejects = forward, rejects
         self._name = "replaying" if replays else to.group
         self._topic = dlq_topic(to.group) if replays else to.topic
+        self._subscribed = self._topic
         self._offsets = [0] * (1 if replays else QUEUES)
         self._steps = self._created = 0
 
@@ -80,7 +81,7 @@ class Worker:
             self._created, self._offsets = created, [0] * len(self._offsets)
         before = list(self._offsets)
         if is_due:
-            await self._ask(heartbeat_request("worker", self._name, self._topic, pops=False))
+            await self._ask(heartbeat_request("worker", self._name, self._subscribed, pops=False))
         for queue_id, offset in enumerate(before):
             if offset < len(truth.queue(self._topic, created, queue_id)):
                 await self._pull(queue_id, created)
