@@ -111,13 +111,14 @@ class SendTimeout(ClientError):
                 await producer.send("Orders", "order 1")
     """
 
-    def __init__(self, topic: str, timeout_ms: int, detail: str, *, maybe_stored: bool) -> None:
+    def __init__(
+        self, topic: str, timeout_ms: int, detail: str, *, maybe_stored: bool, way_out: str = ""
+    ) -> None:
         outcome = "it may have been stored" if maybe_stored else "it was not stored"
+        again = "Send it again" + " if consumers tolerate duplicates" * maybe_stored
         super().__init__(
             f"send to topic {topic} was not confirmed within {timeout_ms} ms, {outcome}: {detail}",
-            "Send it again if consumers tolerate duplicates, or raise timeout="
-            if maybe_stored
-            else "Send it again, or raise timeout=",
+            way_out or f"{again}, or raise timeout=",
             maybe_stored=maybe_stored,
         )
         self.topic = topic
@@ -153,9 +154,10 @@ class SendManyFailed(ClientError):
 
     def __init__(self, results: list[object]) -> None:
         errors = [r for r in results if isinstance(r, Exception)]
+        first, way_out = split_way_out(str(errors[0]))
         super().__init__(
-            f"{len(errors)} of {len(results)} messages were not confirmed, first: {errors[0]}",
-            "See .results for the outcome of each message, in order",
+            f"{len(errors)} of {len(results)} messages were not confirmed, first: {first}",
+            "See .results for the outcome of each message, in order" + (way_out and f". {way_out}"),
             maybe_stored=any(getattr(e, "maybe_stored", False) for e in errors),
         )
         self.results = results
@@ -180,14 +182,25 @@ class BrokerRefused(ClientError):
         self.code = code
         self.remark = remark or "no reason given"
         self.address = address
+        cause, way_out = split_way_out(self.remark)
         super().__init__(
-            f"{address} refused: CODE: {code}  DESC: {self.remark}",
-            _next_step(code, self.remark),
+            f"{address} refused: CODE: {code}  DESC: {cause}",
+            way_out or _next_step(code, self.remark),
             maybe_stored=maybe_stored,
         )
 
 
-# For a code with many causes, and for a remark that names a command.
+def split_way_out(text: str) -> tuple[str, str]:
+    """Return a text without its last sentence, and that sentence, if it names a command.
+
+    An error ends with that sentence, so that the user can copy the command. Without one, the
+    result is the whole text and "".
+    """
+    cause, _, last = text.rpartition(". ")
+    return (cause, last) if cause and "mqadmin " in last else (text, "")
+
+
+# For a code with many causes, and for a remark that names a command in another place.
 _AS_THE_REASON_SAYS = "Correct that, then try again"
 # The remarks about a closed topic or consumer group, which name no next step.
 _CLOSED = re.compile(

@@ -98,6 +98,16 @@ def test_a_refusal_keeps_code_remark_and_address():
     assert error.maybe_stored
 
 
+def test_an_error_ends_with_the_command_of_the_remark():
+    way_out = "Start one, or give these messages up: mqadmin updateTopic -t T -a +hold.unread=false"
+    refusal = e.BrokerRefused("h:1", 14, f"1.5 MiB wait. {way_out}")
+    assert str(refusal) == f"h:1 refused: CODE: 14  DESC: {refusal.remark}"
+    assert (refusal.problem.endswith("1.5 MiB wait"), refusal.next_step) == (True, way_out)
+    several = e.SendManyFailed(["ok", refusal])
+    assert str(several).endswith(f"in order. {way_out}")
+    assert str(several).count("mqadmin") == 1
+
+
 def test_send_many_failed_counts_and_shows_the_first():
     first = e.TopicNotFound("t", "gone")
     error = e.SendManyFailed(["ok", first, "ok", e.SendTimeout("t", 1, "d", maybe_stored=True)])
