@@ -277,3 +277,6 @@ class Coordinator(BrokerService):
         elif topic in names and not self._delivery.delayed.is_idle:
             # This comes last, so a deletion that fails drops no message of a topic that remains.
             await store_deletion(self.node, topic, deletion, self._delivery.rules.longest_delay_ms)
+        # Otherwise they stay open, because the topic may still be restored.
+        if self.engine.gauge.unread.waiting.largest:
+            await self._delivery.transactions.roll_back(topic)

@@ -74,11 +74,15 @@ class WaitingQueue(NamedTuple):
     Attributes:
         first: all messages from this offset on wait.
         copies: so many bring each to its topic.
+        earlier: the number of half messages before `first` that wait too.
+        earlier_sizes: their bytes, by topic and producer group.
     """
 
     key: QueueKey
     first: int
     copies: int
+    earlier: int = 0
+    earlier_sizes: Mapping[tuple[str, str], int] = {}
 
 
 class DelayRules:

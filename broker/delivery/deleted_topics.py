@@ -1,9 +1,11 @@
 """Recognises the delayed messages that waited when their topic was deleted.
 
 They are among the delayed messages of all topics, so the deletion stores only its place in the log.
-They keep waiting until they are due, because the topic may still be restored.
+They keep waiting until they are due, because the topic may still be restored, unless waiting
+messages fill the disk: see `Waiting.discarded`.
 """
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from ledgermq.base import budget
@@ -31,6 +33,10 @@ class Deletion(NamedTuple):
     ms: int
     pos: int
 
+    def ends(self, stored: Stored, mark: str | None) -> bool:
+        """Whether a message was waiting at this deletion; `mark` is its property `_ENDED`."""
+        return mark == str(self.ms) or (stored.store_ms <= self.ms and stored.pos < self.pos)
+
 
 def _deletion(node: BrokerNode, owner: str) -> Deletion | None:
     ms = node.query_offset(owner, SCHEDULE_TOPIC, TOPIC_ENDED_MS_ID)
@@ -57,6 +63,15 @@ async def forget_deletion(node: BrokerNode, topic: str) -> None:
         await node.delete_group(_OWNER_PREFIX + topic, clean_offsets=True)
 
 
+def has_lost_topic(node: BrokerNode, stored: Stored, properties: Mapping[str, str]) -> bool:
+    """Whether the topic of a waiting message was deleted, even if a new one has its name."""
+    topic = properties.get(PropertyName.REAL_TOPIC, "")
+    if topic not in node.metadata.topics:
+        return True
+    at = _deletion(node, _OWNER_PREFIX + topic)
+    return at is not None and at.ends(stored, properties.get(_ENDED))
+
+
 def unless_deleted(
     node: BrokerNode, stored: Stored, moved: OutgoingRecord
 ) -> OutgoingRecord | None:
@@ -65,7 +80,7 @@ def unless_deleted(
     properties = decode_properties(moved.properties) if waits or is_marked else {}
     topic = properties[PropertyName.REAL_TOPIC] if waits else moved.topic
     mark, at = properties.pop(_ENDED, None), _deletion(node, _OWNER_PREFIX + topic)
-    if at and (mark == str(at.ms) or (stored.store_ms <= at.ms and stored.pos < at.pos)):
+    if at and at.ends(stored, mark):
         if not waits:
             return None
         properties[_ENDED] = str(at.ms)

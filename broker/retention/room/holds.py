@@ -14,6 +14,7 @@ from ledgermq.remoting.names import (
     DLQ_PREFIX,
     HALF_TOPIC,
     HOLD_UNREAD,
+    RETRY_PREFIX,
     SCHEDULE_TOPIC,
     TOOLS_GROUP,
     WHEEL_TOPIC,
@@ -57,17 +58,36 @@ class Hold(NamedTuple):
     groups: Mapping[str, int] = {}
 
 
+class WaitingShare(NamedTuple):
+    """The estimated bytes of a topic's delayed messages, or of a producer group's transactions.
+
+    Attributes:
+        is_system: only the broker may delete the topic.
+    """
+
+    topic: str
+    producer_group: str | None
+    size: int
+    is_system: bool = False
+
+
 class Waiting(NamedTuple):
     """Delayed messages and open transactions, which their services copy out of old files.
 
     Attributes:
         size: their bytes in the log, after such a copy.
         deliveries: the bytes of the copies that bring them to their topics.
+        discarded: the estimated bytes of further delayed messages, which a deletion or a skip has
+            given up. Unless it is 0, such messages get no copy when the disk needs room.
+        largest: who has most of them. Like `discarded`, it is known only if they fill much of a
+            disk or are refused.
     """
 
     number: int = 0
     size: int = 0
     deliveries: int = 0
+    discarded: int = 0
+    largest: WaitingShare | None = None
 
 
 class Unread(NamedTuple):
@@ -139,14 +159,10 @@ def refusal_text(unread: Unread, topic: str, cluster: str, closed: Collection[st
 def holders_text(unread: Unread, topic: str, cluster: str) -> str:
     """Return who holds a topic's messages, and the ways out.
 
-    The last words are a command that ends the holds. No command ends those of waiting messages.
+    The last words are a command that ends the holds.
     """
     if topic in WAITING_TOPICS:
-        number, size, _ = unread.waiting
-        return (
-            f"{number} messages ({bytes_text(size)}) are delayed or in open transactions. Wait"
-            " until they are delivered, or enlarge the disk"
-        )
+        return _waiting_text(unread.waiting, cluster)
     holds = [h for h in unread.holds if h.topic == topic and h.young_pos < math.inf]
     largest = max(holds, key=lambda hold: (hold.number, hold.strength))
     lags = {group: number for hold in holds for group, number in hold.groups.items()}
@@ -174,3 +190,25 @@ def holders_text(unread: Unread, topic: str, cluster: str) -> str:
         f"{cause}. {remedy}, enlarge the disk, or give these messages up: mqadmin"
         f" {shlex.join(command)}"
     )
+
+
+def _waiting_text(waiting: Waiting, cluster: str) -> str:
+    cause = f"{waiting.number} messages ({bytes_text(waiting.size)}) are delayed or in open"
+    cause += " transactions"
+    if waiting.largest is None:  # the next survey reads the sample
+        return f"{cause}. Wait until they are delivered, enlarge the disk, or run: mqadmin doctor"
+    topic, producers, size, is_system = waiting.largest
+    holder, remedy = f"delayed messages of {topic}", "Wait until they are due"
+    loss = f"delete the topic {topic} with these and all its other messages"
+    command = ["deleteTopic", "-c", cluster, "-t", topic]
+    if producers is not None:
+        holder = f"open transactions of producer group {producers} in {topic}"
+        remedy = "Let a producer of that group end them"
+    elif topic.startswith(RETRY_PREFIX):
+        group = topic.removeprefix(RETRY_PREFIX)
+        holder, loss = f"delayed retries of consumer group {group}", "give all its retries up"
+        command = ["skipAccumulatedMessage", "-g", group, "-t", topic]
+    cause += f"; about {bytes_text(size)} are {holder}"
+    if is_system:
+        return f"{cause}. {remedy}, or enlarge the disk"
+    return f"{cause}. {remedy}, enlarge the disk, or {loss}: mqadmin {shlex.join(command)}"

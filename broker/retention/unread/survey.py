@@ -1,6 +1,7 @@
 """Adds up the held messages for the policy, and names the groups whose holds refuse sends.
 
-The offsets are in memory, and each queue is measured once for all its groups. No message is read.
+The offsets are in memory, and each queue is measured once for all its groups. No message is read,
+apart from the sample of `waiting.py`.
 """
 
 import asyncio
@@ -36,6 +37,7 @@ from ledgermq.remoting.bodies.health import Cause
 
 from .holders import Holders, Part
 from .queue_sizes import QueueSizes
+from .waiting import survey_waiting
 
 _QUEUES_AT_ONCE: Final = 16
 # A request measures for so long, and the next one continues there if it comes soon enough.
@@ -86,7 +88,8 @@ class HoldSurvey:
         self._sizes.begin_survey()
         waiting = Waiting()
         if not self._config.is_slave:
-            waiting = await self._waiting(await waiting_queues())
+            queues = await waiting_queues()
+            waiting = await survey_waiting(self._config, self._engine, self._sizes, queues)
             await self._popped.ready()
         interruptions = self._popped.interruptions
         await self._backlogs.prepare()
@@ -211,15 +214,6 @@ class HoldSurvey:
         local_pos, local_size = await sizes.measure(queue, first)
         overhead = max(self._engine.node.records.header_bytes, RECORD_OVERHEAD)
         return _Span(min(pos, local_pos), size + local_size + count * overhead, number + count)
-
-    async def _waiting(self, queues: Iterable[WaitingQueue]) -> Waiting:
-        number = size = deliveries = 0
-        for key, first, copies in queues:
-            span = await self._span(key, first, Scope(), self._sizes)
-            number, size = number + span.number, size + span.size
-            deliveries += span.size * copies
-            await budget.pause()
-        return Waiting(number, size, deliveries)
 
     # --- reports ------------------------------------------------------------------------------
 

@@ -161,9 +161,11 @@ async def test_half_messages_reserve_room_before_a_round_reads_them(tmp_path: Pa
     async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         halves = [await producer.half(broker.app, b"x") for _ in range(3)]
-        assert broker.app.delivery.transactions.waiting_queue().first == 0
+        waiting = await broker.app.delivery.transactions.waiting_queue()
+        assert waiting.earlier + len(halves) - waiting.first == 3
         assert await producer.end(broker.app, halves[0], COMMIT) == 0
-        assert broker.app.delivery.transactions.waiting_queue().first == 1
+        waiting = await broker.app.delivery.transactions.waiting_queue()
+        assert waiting.earlier + len(halves) - waiting.first == 2
 
 
 async def test_commit_on_a_full_disk_is_rejected_like_a_send(tmp_path: Path) -> None:
