@@ -278,5 +278,5 @@ class Coordinator(BrokerService):
             # This comes last, so a deletion that fails drops no message of a topic that remains.
             await store_deletion(self.node, topic, deletion, self._delivery.rules.longest_delay_ms)
         # Otherwise they stay open, because the topic may still be restored.
-        if self.engine.gauge.unread.waiting.largest:
+        if (largest := self.engine.gauge.unread.waiting.largest) and largest.topic == topic:
             await self._delivery.transactions.roll_back(topic)

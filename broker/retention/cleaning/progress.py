@@ -34,8 +34,8 @@ class Progress:
         self._pass = 0, 0, 0, 0
         self.waste = 0
 
-    def growth(self, end_pos: int, now_ms: int) -> float:
-        """Return `Measurements.growth` for a log with this end."""
+    def inflow(self, end_pos: int, now_ms: int) -> float:
+        """Return `Measurements.inflow` for a log with this end."""
         total = end_pos - self._carried_bytes
         before, since_ms = self._sample = self._sample or (total, now_ms)
         if now_ms - since_ms >= _SAMPLE_MS:

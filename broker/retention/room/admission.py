@@ -40,11 +40,13 @@ class Demands(NamedTuple):
         work: the working room, in bytes.
         reserved: further bytes that sends must leave.
         is_rationed: the oldest file must go, so notes must leave room for that.
+        growth: what carrying all unread messages adds to the log. Sends and copies must leave it.
     """
 
     work: int = 0
     reserved: int = 0
     is_rationed: bool = False
+    growth: int = 0
 
 
 def last_bytes(size: int, file_bytes: int) -> int:
@@ -57,9 +59,11 @@ def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]
     limits, work, last = disk.limits, demands.work, last_bytes(disk.size, file_bytes)
     kept = last / 2 if work else 0  # copies leave it too
     notes = max(limits.copies + last, kept + work * 9 / 8) if demands.is_rationed else 0
+    sends = max(limits.full + demands.reserved, kept + work * 11 / 8)
+    copies = max((3 * limits.copies + limits.full) / 4, kept + work * 10 / 8)
     return {
-        Append.SEND: max(limits.full + demands.reserved, kept + work * 11 / 8),  # 10%
-        Append.COPY: max((3 * limits.copies + limits.full) / 4, kept + work * 10 / 8),  # 4%
+        Append.SEND: sends + demands.growth,  # 10%
+        Append.COPY: copies + demands.growth,  # 4%
         Append.NOTE: max(notes, last / 2),  # 2%
         Append.RELEASE: max(notes and limits.copies / 2, last / 2),  # 1%
         Append.RESCUE: last / 2,

@@ -20,7 +20,7 @@ from ledgermq.dledger.store.segments import Segments
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
 from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC, RETRY_PREFIX
 
-from .admission import CLEANING_ROOM, Append, floors, highest_taken, last_bytes
+from .admission import CLEANING_ROOM, Append, Demands, floors, highest_taken, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
 from .holds import Unread, refusal_text
 from .limits import DiskLimits, DiskUse, bytes_text, full_text
@@ -176,9 +176,9 @@ class DiskGauge:
         """
         is_helper = bool(self.action.blocking) and group in self.unread.helpers
         is_needed = is_helper and self._beyond_work() < 0
-        work = 0 if is_needed else self.action.demands.work
+        work, _, _, growth = Demands() if is_needed else self.action.demands
         # The removal that frees the originals of parcels may need further copies first.
-        left = min(self.slack(Append.RESCUE), self.room_for_copies()) - work - size
+        left = min(self.slack(Append.RESCUE), self.room_for_copies()) - work - growth - size
         if left < work / 4 and (left < work / 8 or self._has_retries(group)):
             return self._refusal or _REFUSED + self._reason(is_own=True)
         if is_helper:
@@ -239,7 +239,7 @@ class DiskGauge:
         found, demands = [], self.action.demands
         for disk, free in self._free():
             floor = floors(disk, demands, self._file_bytes)[Append.SEND]
-            cleaning = max(disk.limits.forced, CLEANING_ROOM * demands.work)
+            cleaning = max(disk.limits.forced, CLEANING_ROOM * demands.work) + demands.growth
             found.append((free - floor, max(cleaning - floor, 0)))
         return found
 

@@ -102,6 +102,7 @@ class Unread(NamedTuple):
             room. They get these copies instead of a parcel when their file goes.
         unheld_bytes: the size of the popped messages that hold nothing. They get such copies too.
         unheld: by queue, the offset of the first of these messages if a parcel has it.
+        growth: the part of `sizes` that the log gets only with the first parcels of these messages.
     """
 
     holds: Sequence[Hold] = ()
@@ -113,6 +114,7 @@ class Unread(NamedTuple):
     overdue: Mapping[tuple[str, int], int] = {}
     unheld_bytes: int = 0
     unheld: Mapping[tuple[str, int], int] = {}
+    growth: int = 0
 
 
 class Scope(NamedTuple):
@@ -145,13 +147,15 @@ def held_bytes(unread: Unread, hold: Hold, number: int) -> int:
 def refusal_text(unread: Unread, topic: str, cluster: str, closed: Collection[str] = ()) -> str:
     """Return why a topic takes no sends; see `holders_text`.
 
-    If a holder's dead letters are `closed` and larger, the ways out are theirs. They take the room,
-    and the holder cannot finish the messages that it rejects.
+    The ways out are those of another `closed` topic if that has taken the room: it is twice as
+    large, or it is larger and has the dead letters of a holder, which then cannot reject messages.
     """
     text = holders_text(unread, topic, cluster)
+    sizes = {**unread.sizes, **dict.fromkeys(WAITING_TOPICS, unread.waiting.size)}
     letters = {DLQ_PREFIX + g for hold in unread.holds if hold.topic == topic for g in hold.groups}
-    names = [topic, *sorted(letters.intersection(closed))]
-    if (largest := max(names, key=lambda name: unread.sizes.get(name, 0))) != topic:
+    own = sizes.get(topic, 0)
+    larger = [n for n in closed if sizes.get(n, 0) > (own if n in letters else 2 * own)]
+    if largest := max(sorted(larger), key=sizes.__getitem__, default=""):
         text = f"{text.partition('. ')[0]}, and {holders_text(unread, largest, cluster)}"
     return f"the broker's disk needs room, but {text}"
 

@@ -51,11 +51,15 @@ WaitingQueues = Callable[[], Awaitable[Iterable[WaitingQueue]]]
 
 
 class _Span(NamedTuple):
-    """The messages of a queue from an offset on; `pos` is that of the oldest record or parcel."""
+    """The messages of a queue from an offset on; `pos` is that of the oldest record or parcel.
+
+    See `Unread` for `growth`.
+    """
 
     pos: float = math.inf
     size: int = 0
     number: int = 0
+    growth: int = 0
 
 
 class HoldSurvey:
@@ -146,6 +150,7 @@ class HoldSurvey:
         spans = defaultdict[tuple[str, Strength], list[tuple[_Span, _Span]]](list)
         lags = defaultdict[tuple[str, Strength], dict[str, int]](dict)
         sizes, firsts, helpers = Counter[str](), dict[QueueKey, int](), set[str]()
+        growth = 0
         for number, (key, parts) in enumerate(by_queue.items()):
             if not number % _QUEUES_AT_ONCE:
                 await budget.pause()
@@ -155,7 +160,7 @@ class HoldSurvey:
                 if group:
                     by_group = lags[topic, strength]
                     by_group[group] = by_group.get(group, 0) + end - first
-            young, size = await self._first_young(key, scope), 0
+            young, longest = await self._first_young(key, scope), _Span()
             # Holders with equal offsets must get equal numbers, although sends go on meanwhile.
             measured: dict[int, _Span] = {}
             for strength, first in lowest.items():
@@ -166,11 +171,13 @@ class HoldSurvey:
                 if whole.number:
                     spans[topic, strength].append((whole, firm))
                 if firm.number:
-                    firsts[key], size = min(start, firsts.get(key, start)), max(size, firm.size)
+                    firsts[key] = min(start, firsts.get(key, start))
+                    longest = firm if firm.size > longest.size else longest
                 if firm.pos < scope.oldest_pos:
                     following = await self._first_behind(key, scope.oldest_pos)
                     helpers.update(part.group for part in parts if part.first < following)
-            sizes[topic] += size
+            sizes[topic] += longest.size
+            growth += longest.growth
         holds = await budget.gather(
             Hold(
                 *name,
@@ -181,7 +188,7 @@ class HoldSurvey:
             )
             for name, some in spans.items()
         )
-        return Unread(holds, +sizes, firsts, Waiting(), scope.unkept_pos, helpers)
+        return Unread(holds, +sizes, firsts, Waiting(), scope.unkept_pos, helpers, growth=growth)
 
     async def _first_young(self, key: QueueKey, scope: Scope) -> int:
         parcels = self._engine.parcels
@@ -212,8 +219,10 @@ class HoldSurvey:
         if (count := queue.max_offset - first) <= 0:
             return _Span(pos, size, number)
         local_pos, local_size = await sizes.measure(queue, first)
-        overhead = max(self._engine.node.records.header_bytes, RECORD_OVERHEAD)
-        return _Span(min(pos, local_pos), size + local_size + count * overhead, number + count)
+        header_bytes = self._engine.node.records.header_bytes
+        growth = count * max(RECORD_OVERHEAD - header_bytes, 0)
+        size += local_size + count * header_bytes + growth
+        return _Span(min(pos, local_pos), size, number + count, growth)
 
     # --- reports ------------------------------------------------------------------------------
 

@@ -192,7 +192,7 @@ def test_copying_pauses_after_a_pass_of_the_whole_log_has_freed_nothing() -> Non
 
 def test_carrying_starts_early_beside_a_fast_writer() -> None:
     m = measured([1] * 80, hold(0, gib=40))
-    assert [decide(CONFIG, m._replace(growth=growth)).files for growth in (0, 0.25)] == [0, 5]
+    assert [decide(CONFIG, m._replace(inflow=inflow)).files for inflow in (0, 0.25)] == [0, 5]
 
 
 def test_old_holds_yield_also_if_young_files_must_stay() -> None:
