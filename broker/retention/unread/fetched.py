@@ -96,7 +96,9 @@ def release_fetched(engine: Engine, readers: Readers, topic: str) -> dict[int, i
     # A restarted reader cannot prove itself with new messages while its topic is refused.
     is_read = running or any(map(readers.is_waiting, runs))
     released = _joined(progress.passed, running, firsts) if is_read else {}
-    if running and node.ready and topic in engine.gauge.action.near_limit:
+    # A tool that prints a part of a backlog must not give up the rest.
+    is_followed = any(run.follows or progress.passed for run in running)
+    if is_followed and node.ready and topic in engine.gauge.action.near_limit:
         behind = progress.count_from(released, firsts)
         if behind and (gap := min(progress.gap, behind)) < progress.fetched:
             _report(topic, gap)

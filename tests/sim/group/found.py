@@ -156,4 +156,8 @@ BEFORE_FAILING = [
 # Add a new seed here.
 FOUND = [
     *BEFORE_FAILING,
+    Found(0x8D2, "before the first parcel, a new leader let retries into the working room"),
+    Found(0x8E8, "a new leader appended more overdue retries at once than a disk had room for"),
+    Found(0xB87, "the same after a hand-over"),
+    Found(0x11D8, "the removal of a member left a majority that needed a full disk"),
 ]

@@ -97,3 +97,25 @@ def test_the_log_does_not_outgrow_the_disk_of_a_silent_voter(seed: int) -> None:
         small.start()
         assert world.run_until(run.converged, 20 * S)
         assert group.leader().replica.log.begin.pos > small.disk_bytes
+
+
+def test_no_change_of_members_makes_a_full_follower_necessary() -> None:
+    settings = replace(QUIET, clients=True, carries=True, clean_forcibly=True)
+    with closing(Group(1, replace(settings, segment_bytes=256 << 10, disk_files=(8,)))) as group:
+        run, world = Run(group), group.world
+        run.form()
+        leader = group.leader()
+        full, other = (member for member in group.all if member is not leader)
+
+        def step(member, *, removes: bool) -> str:
+            world.run(100 * MS)
+            return leader.call(run.operator._request, leader, member.name, removes)
+
+        full.add_other_files(int(0.93 * full.disk_bytes))
+        world.run(3 * S)
+        assert f"room on the disk of {full.name}" in step(other, removes=True)
+        # The full follower itself can leave, and can return with room.
+        assert not all(step(full, removes=True) for _ in range(20))
+        full.add_other_files(0)
+        assert not all(step(full, removes=False) for _ in range(100))
+        assert not all(step(other, removes=True) for _ in range(20))

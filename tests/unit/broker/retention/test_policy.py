@@ -11,6 +11,7 @@ from ledgermq.broker.config.load import BrokerConfig, load_config
 from ledgermq.broker.retention.cleaning.age_clock import AgeClock, local_hour
 from ledgermq.broker.retention.cleaning.progress import Progress
 from ledgermq.broker.retention.room import neighbours
+from ledgermq.broker.retention.room.admission import Append, floors
 from ledgermq.broker.retention.room.disks import Disk, Measured, divide
 from ledgermq.broker.retention.room.holds import WAITING_TOPICS, Hold, Strength, Unread, Waiting
 from ledgermq.broker.retention.room.policy import LogFile, Measurements, decide
@@ -139,7 +140,7 @@ def test_a_disk_with_room_copies_nothing() -> None:
     ],
 )
 def test_a_disk_that_needs_room(held: Hold, may_carry: bool, files: int, is_closed: bool) -> None:
-    action = decide(CONFIG, measured([1] * 88, held, excess=3)._replace(may_carry=may_carry))
+    action = decide(CONFIG, measured([1] * 88, held, excess=2.5)._replace(may_carry=may_carry))
     assert (action.files, action.carries) == (files, may_carry)
     assert (action.closed, action.blocking) == (({"Orders"}, [held]) if is_closed else (set(), []))
 
@@ -183,7 +184,7 @@ def test_a_log_of_only_unread_messages_is_not_copied_in_a_circle() -> None:
 
 
 def test_copying_pauses_after_a_pass_of_the_whole_log_has_freed_nothing() -> None:
-    m, progress, counts = measured([1] * 86, hold(0, gib=60), excess=1), Progress(GIB), []
+    m, progress, counts = measured([1] * 86, hold(0, gib=60), excess=0.5), Progress(GIB), []
     for _ in range(87):
         counts.append(decide(CONFIG, m._replace(waste=progress.waste)).files)
         progress.copied(GIB, m.log_bytes, 60 * GIB)
@@ -192,7 +193,14 @@ def test_copying_pauses_after_a_pass_of_the_whole_log_has_freed_nothing() -> Non
 
 def test_carrying_starts_early_beside_a_fast_writer() -> None:
     m = measured([1] * 80, hold(0, gib=40))
-    assert [decide(CONFIG, m._replace(inflow=inflow)).files for inflow in (0, 0.25)] == [0, 5]
+    assert [decide(CONFIG, m._replace(inflow=inflow)).files for inflow in (0, 0.24)] == [0, 5]
+
+
+def test_the_growth_of_small_messages_in_parcels_is_reserved() -> None:
+    m = measured([1] * 80, hold(0, gib=50))
+    action = decide(CONFIG, m._replace(unread=m.unread._replace(growth=7 * GIB)))
+    assert (decide(CONFIG, m).files, action.files) == (0, 3)
+    assert floors(m.disks[0], action.demands, GIB)[Append.SEND] > 17 * GIB
 
 
 def test_old_holds_yield_also_if_young_files_must_stay() -> None:
