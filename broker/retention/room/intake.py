@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC, RETRY_PREFIX
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC
 
 from .admission import CLEANING_ROOM, Append, Demands, floors, highest_taken, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
@@ -59,6 +59,7 @@ class Intake:
         self.disks, self.quorum = divide(config, [self.measured]), 1
         self.action, self.unread = Action(), Unread()
         self.closed: Collection[str] = ()
+        self._surveyed_pos = 0
         self._highest = Append.SEND
         self._refusal: str | None = None
         self._uses_reserve = False
@@ -73,6 +74,15 @@ class Intake:
     def end_pos(self) -> int:
         """The position after the end of the log."""
         return self._log_bounds()[1]
+
+    @property
+    def demands(self) -> Demands:
+        """Those of `action`. Until the next survey, each appended byte may have to be carried."""
+        demands = self.action.demands
+        if not self.action.carries or demands.work >= self._file_bytes:
+            return demands
+        unknown = max(self.staged_pos() - self._surveyed_pos, 0)
+        return demands._replace(work=min(demands.work + unknown, self._file_bytes))
 
     # --- refusals ---------------------------------------------------------------------------------
 
@@ -104,19 +114,22 @@ class Intake:
         kind = Append.RELEASE if "" in helpers else Append.NOTE
         return self.refusal(Append.RESCUE if group in helpers else kind)
 
-    def retry_refusal(self, group: str, *topics: str, size: int = 0) -> str | None:
+    def retry_refusal(
+        self, group: str, *topics: str, size: int = 0, may_stall: bool = False
+    ) -> str | None:
         """Why a group's retries or dead letters of so many bytes are refused; None if they are not.
 
         `topics` get further unread bytes by them; the copy of a retry only replaces it. A worker
-        that fails makes copies without end, so they leave the working room, unless that is gone.
-        A group without retries gets a little more, because nothing else would reach its workers.
+        that fails makes copies without end, so they leave the working room. If that is gone, the
+        holders of the oldest file get the rest, except for retries that `StalledPops` can replace.
         """
         is_helper = bool(self.action.blocking) and group in self.unread.helpers
         is_needed = is_helper and self._beyond_work() < 0
-        work, _, _, growth = Demands() if is_needed else self.action.demands
+        is_needed &= not (may_stall and self.action.carries)
+        work, _, _, growth = Demands() if is_needed else self.demands
         # The removal that frees the originals of parcels may need further copies first.
         left = min(self.slack(Append.RESCUE), self.room_for_copies()) - work - growth - size
-        if left < work / 4 and (left < work / 8 or self._has_retries(group)):
+        if left < work / 4:
             return self._refusal or _REFUSED + self._reason(is_own=True)
         if is_helper:
             topics = tuple(t for t in topics if not (is_needed or t.startswith(DLQ_PREFIX)))
@@ -130,18 +143,13 @@ class Intake:
 
         If they fill the disk, their copies would take the room of all other topics' sends.
         """
-        is_short = topic in self.closed and self.slack() < size + self.action.demands.work / 4
+        is_short = topic in self.closed and self.slack() < size + self.demands.work / 4
         return self.topic_refusal(topic) if is_short and self._beyond_work() >= 0 else None
 
     def _beyond_work(self) -> float:
         """Return the free bytes beyond the working room; negative: nothing can be carried."""
-        work = self.action.demands.work
+        work = self.demands.work
         return self.slack(Append.RESCUE) - work if self.action.carries and work else -math.inf
-
-    def _has_retries(self, group: str) -> bool:
-        return any(
-            group in h.groups and h.topic.startswith(RETRY_PREFIX) for h in self.unread.holds
-        )
 
     @property
     def any_refusal(self) -> str | None:
@@ -175,7 +183,7 @@ class Intake:
 
         There is a pair for each disk that responds, and this node's is the first.
         """
-        found, demands = [], self.action.demands
+        found, demands = [], self.demands
         for disk, free in self._free():
             floor = floors(disk, demands, self._file_bytes)[Append.SEND]
             cleaning = max(disk.limits.forced, CLEANING_ROOM * demands.work) + demands.growth
@@ -184,7 +192,7 @@ class Intake:
 
     def slack(self, kind: Append = Append.SEND) -> float:
         """Return the bytes of a kind that this disk, a majority and the `_awaited` disks take."""
-        demands, file_bytes = self.action.demands, self._file_bytes
+        demands, file_bytes = self.demands, self._file_bytes
         up, awaited = (
             [free - floors(disk, demands, file_bytes)[kind] for disk, free in some]
             for some in (self._free(), self._awaited())
@@ -213,8 +221,9 @@ class Intake:
 
     # --- decisions --------------------------------------------------------------------------------
 
-    def follow(self, action: Action, unread: Unread) -> None:
-        """Apply a decision of the policy, which has used this survey."""
+    def follow(self, action: Action, unread: Unread, surveyed_pos: int | None = None) -> None:
+        """Apply a decision of the policy, whose survey has covered the log, or a part of it."""
+        self._surveyed_pos = self.end_pos if surveyed_pos is None else surveyed_pos
         before, closed = self.closed, action.closed
         self.action, self.unread, self.closed = action, unread, closed
         if self._config.is_slave:
@@ -235,7 +244,7 @@ class Intake:
         So a burst of appends is stopped before it is written, however late its commit is.
         """
         self.disks, self.quorum = self._group_disks(self.measured)
-        demands, file_bytes = self.action.demands, self._file_bytes
+        demands, file_bytes = self.demands, self._file_bytes
         taken = [highest_taken(free, floors(d, demands, file_bytes)) for d, free in self._free()]
         self._highest = Append(int(min(taken[0], of_majority(taken, self.quorum))))
         for disk, free in self._awaited():
@@ -251,7 +260,7 @@ class Intake:
     @property
     def _is_crowded(self) -> bool:
         """Whether other files leave no room for sends, even without any complete log file."""
-        demands, complete = self.action.demands, self.log_bytes - self.end_pos % self._file_bytes
+        demands, complete = self.demands, self.log_bytes - self.end_pos % self._file_bytes
         return self.slack() + demands.reserved + demands.growth + complete < 0
 
     def _reason(self, *, is_own: bool) -> str:

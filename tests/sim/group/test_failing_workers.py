@@ -28,6 +28,8 @@ POP, PULL = True, False
 FURTHER = [
     (6, 300, [POP, POP], 8),
     (12, 20_000, [POP, POP], 8),
+    (4, 60_000, [POP, POP, POP], 8),
+    (3, 20_000, [PULL, POP], 1),
     (12, 6000, [PULL], 1),
     (12, 20_000, [PULL, POP], 8),
     *product((12, 30), [6000], ([POP], [POP, POP]), (1, 8)),
@@ -36,7 +38,11 @@ FURTHER = [
 
 @pytest.mark.parametrize(
     ("files", "size", "pops", "spread"),
-    [(6, 6000, [POP], 8), *(pytest.param(*case, marks=pytest.mark.thorough) for case in FURTHER)],
+    [
+        (6, 6000, [POP], 8),
+        (6, 40_000, [POP, POP], 8),
+        *(pytest.param(*case, marks=pytest.mark.thorough) for case in FURTHER),
+    ],
 )
 def test_all_messages_are_handled_and_sends_work_again(files, size, pops, spread) -> None:
     with closing(Group(1, replace(SETTINGS, nodes=1, disk_files=(files,)))) as group:
@@ -65,7 +71,8 @@ def test_all_messages_are_handled_and_sends_work_again(files, size, pops, spread
 
         assert world.run_until(spawn(group, process, fill()).done, 60 * S)
         world.run(OUTAGE_US)
-        gauge, groups.failing_share = group.leader().replica.gauge, 0
+        groups.failing_share = 0
         is_drained = run.traffic._await(lambda: not group.deliveries.missing(), RECOVERY_US)
-        assert is_drained, f"{gauge.use.ratio:.1%}, {gauge.action}, {gauge.unread}"
-        assert world.run_until(spawn(group, process, send_files()).done, RECOVERY_US)
+        assert is_drained, run.traffic._state()
+        is_sent = world.run_until(spawn(group, process, send_files()).done, RECOVERY_US)
+        assert is_sent, run.traffic._state()

@@ -126,21 +126,21 @@ def test_the_groups_that_hold_the_oldest_file_get_the_last_room():
 
 
 @pytest.mark.parametrize(
-    ("free_gib", "has_retries", "is_taken"),
+    ("free_gib", "may_stall", "is_taken"),
     [
         pytest.param(1.4, True, True, id="the working room stays"),
         pytest.param(1.25, True, False, id="a failing worker leaves it"),
-        pytest.param(1.25, False, True, id="a first retry gets more"),
-        pytest.param(1.1, False, False, id="but not all"),
-        pytest.param(0.9, True, True, id="other files have taken it"),
+        pytest.param(1.1, False, False, id="so does a dead letter"),
+        pytest.param(0.9, False, True, id="unless other files have taken it"),
+        pytest.param(0.9, True, False, id="a popped message needs no copy then"),
     ],
 )
-def test_retries_leave_the_working_room(free_gib, has_retries, is_taken):
+def test_retries_leave_the_working_room(free_gib, may_stall, is_taken):
     gauge = gauge_of(lambda: [disk(12, free_gib)])
-    hold = Hold("%RETRY%mail" if has_retries else "Orders", Strength.BACKLOG, 0, 0, 1, {"mail": 1})
+    hold = Hold("Orders", Strength.BACKLOG, 0, 0, 1, {"mail": 1})
     action = Action(carries=True, blocking=[hold], demands=Demands(GIB, 0, True))
     gauge.follow(action, Unread([hold], helpers={"mail"}))
-    assert (gauge.retry_refusal("mail", size=1 << 20) is None) == is_taken
+    assert (gauge.retry_refusal("mail", size=1 << 20, may_stall=may_stall) is None) == is_taken
 
 
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
