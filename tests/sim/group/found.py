@@ -160,4 +160,6 @@ FOUND = [
     Found(0x8E8, "a new leader appended more overdue retries at once than a disk had room for"),
     Found(0xB87, "the same after a hand-over"),
     Found(0x11D8, "the removal of a member left a majority that needed a full disk"),
+    Found(0x15E2, "popped messages stayed, because their retries found no room"),
+    Found(0x19F7, "a leader erased the smallest disk's size while a larger one was unheard"),
 ]

@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from ledgermq.broker.state.hidden_rows import SMALLEST_DISK
 from tests.sim.world import MS, S
 from tests.support.requests import group_request, topic_request
 
@@ -119,3 +120,17 @@ def test_no_change_of_members_makes_a_full_follower_necessary() -> None:
         full.add_other_files(0)
         assert not all(step(full, removes=False) for _ in range(100))
         assert not all(step(other, removes=True) for _ in range(20))
+
+
+def test_the_smallest_disk_stays_known_while_the_only_larger_one_is_down() -> None:
+    settings = replace(QUIET, clients=True, carries=True, clean_forcibly=True)
+    settings = replace(settings, segment_bytes=256 << 10, disk_files=(32, 8, 8))
+    with closing(Group(1, settings)) as group:
+        Run(group).form()
+        group.world.run(3 * S)
+        for member in group.all:
+            member.end()
+        for member in group.all[1:]:
+            member.start()
+        group.world.run(10 * S)
+        assert group.leader().replica.node.query_offset(*SMALLEST_DISK) == group.all[1].disk_bytes
