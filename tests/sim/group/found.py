@@ -162,4 +162,5 @@ FOUND = [
     Found(0x11D8, "the removal of a member left a majority that needed a full disk"),
     Found(0x15E2, "popped messages stayed, because their retries found no room"),
     Found(0x19F7, "a leader erased the smallest disk's size while a larger one was unheard"),
+    Found(0x1ABD, "simulation: a follower whose small disk was full too was expected to lead"),
 ]

@@ -47,4 +47,5 @@ def _could_lead(member: Member, leader: Member) -> bool:
     core = replica.log.core
     holds_all = member.witness.claim == leader.witness.held.end
     has_room = member.machine.disk.room is None and not core._s.barred
+    has_room &= replica.gauge.use.free >= replica.gauge.limits.full
     return core.leader == leader.id and core._s.hears_leader() and holds_all and has_room
