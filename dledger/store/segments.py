@@ -209,7 +209,7 @@ class Segments:
             pos = low
 
     def wipe(self, start: int, end: int) -> None:
-        """Zero the bytes that a failed write to start..end (exclusive, in one segment) has left.
+        """Zero the bytes that writes to start..end (exclusive, in one segment) have left.
 
         Last bytes first, as in `zero`: the next start takes whole entries behind zeros for damage.
         Only bytes that are not zero are written: for the others the disk may have no room.

@@ -163,4 +163,5 @@ FOUND = [
     Found(0x15E2, "popped messages stayed, because their retries found no room"),
     Found(0x19F7, "a leader erased the smallest disk's size while a larger one was unheard"),
     Found(0x1ABD, "simulation: a follower whose small disk was full too was expected to lead"),
+    Found(0x20ED, "a follower stopped, because the cut of its log wrote zeros into a hole"),
 ]

@@ -337,3 +337,15 @@ def test_entry_index_files_before_the_begin_are_removed(
     path, at, _ = place(ledger, 9)
     assert (path.name, at) == ("00000000000000008192", 948)
     ledger.close(13)
+
+
+def test_a_cut_across_files_needs_no_room(tmp_path: Path) -> None:
+    """The unused end of a file is a hole, which a full disk cannot overwrite with zeros."""
+    ledger = open_ledger(tmp_path, 64 << 10)
+    for size in (10_000, 10_000, 60_000):
+        append(ledger, [b"x" * size], 1)
+    first = tmp_path / "data" / names(tmp_path)[0]
+    blocks = first.stat().st_blocks
+    ledger.truncate(1)
+    assert (ledger.end_index, first.stat().st_blocks) == (0, blocks)
+    assert not any(first.read_bytes()[ledger.end_pos :])
