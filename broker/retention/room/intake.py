@@ -203,14 +203,16 @@ class Intake:
         """Return the voters' disks without a minority's other files, if removals can make room.
 
         The log must not outgrow any of them, even that of a silent node: a group that needs this
-        node could no longer commit the removals. It is too late for one that is outgrown already.
+        node could no longer commit the removals. It is too late for one that is outgrown already,
+        if the unread messages do not fit there.
         """
         action = self.action
         is_removing = action.demands.is_rationed and not action.blocking
         if not (is_removing or (action.carries and self._config.clean_file_forcibly_enable)):
             return []
         found = ((disk, self._free_of(disk)) for disk in without_other_files(self.disks))
-        return [(disk, free) for disk, free in found if disk.is_up or (disk.votes and free > 0)]
+        fits = action.moved < action.room
+        return [(d, free) for d, free in found if d.is_up or (d.votes and (free > 0 or fits))]
 
     def _free(self) -> list[tuple[Disk, int]]:
         return [(disk, self._free_of(disk)) for disk in self.disks if disk.is_up]

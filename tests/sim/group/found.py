@@ -164,4 +164,5 @@ FOUND = [
     Found(0x19F7, "a leader erased the smallest disk's size while a larger one was unheard"),
     Found(0x1ABD, "simulation: a follower whose small disk was full too was expected to lead"),
     Found(0x20ED, "a follower stopped, because the cut of its log wrote zeros into a hole"),
+    Found(0x27C2, "retries had no limit once the log had outgrown a silent voter's disk a little"),
 ]
