@@ -71,7 +71,16 @@ class Readers:
         self._now_ms = now_ms
         # By topic, and by consumer group and queue id; the oldest first.
         self._runs: dict[str, dict[tuple[str, int], list[Run]]] = {}
-        self._swept_ms = 0
+        self._swept_ms = self._expected_until_ms = 0
+
+    def expect(self) -> None:
+        """Give the readers time to find this node, which has begun to lead."""
+        self._expected_until_ms = self._now_ms() + _PAUSE_MS
+
+    @property
+    def are_expected(self) -> bool:
+        """Whether readers may be running that have not pulled here yet."""
+        return self._now_ms() < self._expected_until_ms
 
     def fetched(
         self, lost: asyncio.Event, group: str, queue: tuple[str, int], offsets: range, end: int

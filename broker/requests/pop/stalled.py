@@ -15,7 +15,7 @@ from .search import MAX_MESSAGES, Search, find, max_bytes, read_records, without
 
 
 async def take_stalled(broker: RequestContext, p: Search) -> bool:
-    """Take the oldest stalled messages of one of the pop's queues; return whether it has some."""
+    """Take stalled messages of one of the pop's queues; return whether it has some."""
     header, stalled = p.header, broker.popped.stalled
     if header.order or p.by_key or not p.max_count:
         return False
@@ -23,10 +23,11 @@ async def take_stalled(broker: RequestContext, p: Search) -> bool:
     for queue, pops in list(stalled.by_group[header.consumer_group].items()):
         is_own = queue.topic == header.topic and header.queue_id in (ANY_QUEUE, queue.queue_id)
         while pops and (is_own or queue.topic == retry) and not p.is_late():
-            first = pops.peekitem(0)[0]
-            following = await _take_from(broker, p, queue, first)
-            for offset in list(pops.irange(first, max(following - 1, first))):
-                del pops[offset]
+            if not stalled.allowed.get(queue.group):
+                return False
+            first = next(iter(pops))
+            await _take_from(broker, p, queue, first)
+            pops.pop(first, None)
             if p.parts:
                 p.rest += len(pops)
                 return True
@@ -35,18 +36,19 @@ async def take_stalled(broker: RequestContext, p: Search) -> bool:
     return False
 
 
-async def _take_from(broker: RequestContext, p: Search, queue: GroupQueue, first: int) -> int:
-    """Take messages from an offset on; return the offset after those that it has looked at."""
+async def _take_from(broker: RequestContext, p: Search, queue: GroupQueue, first: int) -> None:
+    """Take the stalled messages among those from an offset on."""
     popped, size = broker.popped, max_bytes(broker)
     if popped.stalled.pop_of(queue, first) is None:
-        return first
+        return
     found = await find(broker, p, queue, first, MAX_MESSAGES, size, None)
     records = await read_records(broker, p, queue, found) if found.units else None
-    if not (records and popped.is_ready):
-        return first
+    count = min(p.max_count, popped.stalled.allowed.get(queue.group, 0))
+    if not (records and count and popped.is_ready):
+        return
     former = _former_pops(broker, queue, records)
     is_taken = map(former.__contains__, found.offsets)
-    if records := keep_matches(found, records, is_taken, p.max_count, size):
+    if records := keep_matches(found, records, is_taken, count, size):
         offsets, now_ms = found.offsets, popped.now_ms()
         lease_ms = p.lease_ms(now_ms)
         handle = Handle(queue, offsets[0], p.pop_ms)
@@ -55,7 +57,6 @@ async def _take_from(broker: RequestContext, p: Search, queue: GroupQueue, first
         pops = dict.fromkeys(former[offset] for offset in offsets)
         popped.stalled.pop_again(note, pops, now_ms, p.on_written)
         p.add(Taken(queue, offsets, (), without_handles(found, records)))
-    return found.next_offset
 
 
 def _former_pops(broker: RequestContext, queue: GroupQueue, records: bytes) -> dict[int, Invisible]:

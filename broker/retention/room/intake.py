@@ -115,36 +115,32 @@ class Intake:
         return self.refusal(Append.RESCUE if group in helpers else kind)
 
     def retry_refusal(
-        self, group: str, *topics: str, size: int = 0, may_stall: bool = False
+        self, group: str, *topics: str, size: int = 0, source: str = "", may_stall: bool = False
     ) -> str | None:
         """Why a group's retries or dead letters of so many bytes are refused; None if they are not.
 
-        `topics` get further unread bytes by them; the copy of a retry only replaces it. A worker
-        that fails makes copies without end, so they leave the working room. If that is gone, the
-        holders of the oldest file get the rest, except for retries that `StalledPops` can replace.
+        A worker that fails makes copies without end, so they leave the working room. If that is
+        gone, the holders of the oldest file get the rest.
+
+        Args:
+            topics: those that get further unread bytes; the copy of a retry only replaces it.
+            source: the topic of retries. If it is closed, they leave the room of others' sends.
+            may_stall: `StalledPops` can replace the copies, so they need none of that rest.
         """
         is_helper = bool(self.action.blocking) and group in self.unread.helpers
-        is_needed = is_helper and self._beyond_work() < 0
-        is_needed &= not (may_stall and self.action.carries)
+        can_carry = self._beyond_work() >= 0
+        is_needed = is_helper and not (can_carry or (may_stall and self.action.carries))
         work, _, _, growth = Demands() if is_needed else self.demands
+        if can_carry and source in self.closed and self.slack() < size + work / 4:
+            return self.topic_refusal(source)
+        kind = Append.RELEASE if is_helper else Append.COPY
         # The removal that frees the originals of parcels may need further copies first.
-        left = min(self.slack(Append.RESCUE), self.room_for_copies()) - work - growth - size
-        if left < work / 4:
+        left = min(self.slack(Append.RESCUE), self.room_for_copies()) - work - growth
+        if min(left - work / 4, self.slack(kind)) < size:
             return self._refusal or _REFUSED + self._reason(is_own=True)
         if is_helper:
             topics = tuple(t for t in topics if not (is_needed or t.startswith(DLQ_PREFIX)))
-            refusal = self.refusal(Append.RELEASE)
-        else:
-            refusal = self.refusal(Append.COPY)
-        return refusal or next(filter(None, map(self.topic_refusal, topics)), None)
-
-    def repetition_refusal(self, topic: str, size: int) -> str | None:
-        """Why the pops of a retry topic get no further copies before their file goes; else None.
-
-        If they fill the disk, their copies would take the room of all other topics' sends.
-        """
-        is_short = topic in self.closed and self.slack() < size + self.demands.work / 4
-        return self.topic_refusal(topic) if is_short and self._beyond_work() >= 0 else None
+        return self.refusal(kind) or next(filter(None, map(self.topic_refusal, topics)), None)
 
     def _beyond_work(self) -> float:
         """Return the free bytes beyond the working room; negative: nothing can be carried."""

@@ -12,9 +12,15 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.hidden_rows import MUTED_GROUPS_EXEMPTED
+from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.bodies.group import MUTED
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
-from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, HOLD_UNREAD, is_transient_topic
+from ledgermq.remoting.names import (
+    CHECK_MAX_TIME_TOPIC,
+    HOLD_UNREAD,
+    RETRY_PREFIX,
+    is_transient_topic,
+)
 
 
 def topic_holds(topic: TopicConfig, config: BrokerConfig) -> bool:
@@ -35,6 +41,13 @@ def group_holds(node: BrokerNode, group: str) -> bool:
         return value == "true"
     is_muted = settings.attributes.get(MUTED) == "true"
     return not is_muted or bool(node.query_offset(*MUTED_GROUPS_EXEMPTED))
+
+
+def is_held(node: BrokerNode, queue: GroupQueue) -> bool:
+    """Whether neither a consumer group nor the topic that it pops has `hold.unread=false`."""
+    topic = node.metadata.topics.get(queue.topic.removeprefix(f"{RETRY_PREFIX}{queue.group}_"))
+    is_exempt = topic is not None and topic.attributes.get(HOLD_UNREAD) == "false"
+    return not is_exempt and group_holds(node, queue.group)
 
 
 async def exempt_muted_groups(node: BrokerNode) -> None:

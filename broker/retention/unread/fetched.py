@@ -86,7 +86,7 @@ def release_fetched(engine: Engine, readers: Readers, topic: str) -> dict[int, i
     Await `Catalog.scan` first.
     """
     node, runs = engine.node, readers.runs(topic)
-    if not runs:
+    if not (runs or readers.are_expected):
         return {}
     progress = _Progress.of(node.query_rows(POP_GROUP, topic))
     queue_ids = {*progress.highest, *(run.queue_id for run in runs)}
@@ -94,7 +94,7 @@ def release_fetched(engine: Engine, readers: Readers, topic: str) -> dict[int, i
     progress.add([r for r in runs if r.counts and r.queue_id < len(FETCHED_TO_IDS)], firsts)
     running = list(filter(readers.is_running, runs))
     # A restarted reader cannot prove itself with new messages while its topic is refused.
-    is_read = running or any(map(readers.is_waiting, runs))
+    is_read = running or readers.are_expected or any(map(readers.is_waiting, runs))
     released = _joined(progress.passed, running, firsts) if is_read else {}
     # A tool that prints a part of a backlog must not give up the rest.
     is_followed = any(run.follows or progress.passed for run in running)
