@@ -196,11 +196,11 @@ class Intake:
         return min(up[0], of_majority(up, self.quorum), *awaited)
 
     def _awaited(self) -> list[tuple[Disk, int]]:
-        """Return the voters' disks without a minority's other files, if removals can make room.
+        """Return the members' disks without a minority's other files, if removals can make room.
 
         The log must not outgrow any of them, even that of a silent node: a group that needs this
         node could no longer commit the removals. It is too late for one that is outgrown already,
-        if the unread messages do not fit there.
+        if it is a learner's, or if the unread messages do not fit there.
         """
         action = self.action
         is_removing = action.demands.is_rationed and not action.blocking
@@ -208,7 +208,7 @@ class Intake:
             return []
         found = ((disk, self._free_of(disk)) for disk in without_other_files(self.disks))
         fits = action.moved < action.room
-        return [(d, free) for d, free in found if d.is_up or (d.votes and (free > 0 or fits))]
+        return [(d, free) for d, free in found if d.is_up or free > 0 or (d.votes and fits)]
 
     def _free(self) -> list[tuple[Disk, int]]:
         return [(disk, self._free_of(disk)) for disk in self.disks if disk.is_up]

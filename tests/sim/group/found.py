@@ -165,4 +165,6 @@ FOUND = [
     Found(0x1ABD, "simulation: a follower whose small disk was full too was expected to lead"),
     Found(0x20ED, "a follower stopped, because the cut of its log wrote zeros into a hole"),
     Found(0x27C2, "retries had no limit once the log had outgrown a silent voter's disk a little"),
+    Found(0xEF7, "simulation: a disk with other files and enough room was expected to be full"),
+    Found(0x1272, "the log outgrew the disk of a learner just before its promotion"),
 ]

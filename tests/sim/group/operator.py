@@ -123,6 +123,7 @@ class Operator:
         longest = max(m.machine.disk.volume_used() for m in group.all)
         small = [m for m in self._removed if m.disk_bytes < longest]
         full = [m for m in group.all if m.running and (m.other_bytes or m in small)]
+        full = [m for m in full if m in small or m.disk_bytes - m.other_bytes < 2 * longest]
         if not full or all(m.whole for m in group.all if m not in full):
             return False
         for member in full:
