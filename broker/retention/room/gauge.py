@@ -94,7 +94,7 @@ class DiskGauge(Intake):
         group_disks: GroupDisks | None = None,
     ) -> None:
         """`log_bounds` returns the first position of the log, and the one after its end."""
-        super().__init__(config, *empty_disk(), log_bounds, group_disks)
+        super().__init__(config, empty_disk()[0], log_bounds, group_disks)
         self._read = read
         self._mono_ms = mono_ms
         self._files: Segments | None = None
