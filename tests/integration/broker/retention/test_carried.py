@@ -2,11 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from ledgermq.base.clock import wall_ms
+from ledgermq.broker.delivery.internal_queues import NotStoredError
+from ledgermq.broker.delivery.pop import stalled
 from ledgermq.broker.retention.parcels.catalog import PARCEL_QUEUE
 from ledgermq.broker.retention.room.holds import Scope
 from ledgermq.remoting.codes import RequestCode as Code
@@ -281,3 +284,34 @@ async def test_retries_without_room_get_their_copies_when_their_file_goes(broker
     await remove_files(broker)
     assert numbers(await pull(broker, 3)) == [3, 4]
     assert sorted(numbers(await ask(broker, pop_request()))) == [0, 1, 2, 3, 4]
+
+
+async def test_a_retry_without_room_is_popped_again_in_place(broker: Broker, monkeypatch) -> None:
+    monkeypatch.setattr(stalled, "_STALLED_MS", 0)
+    leader = await leader_of(broker)
+    leader.engine.gauge.retry_refusal = lambda *_, **__: "the disk is full"
+    await send(broker, range(5))
+    assert numbers(await ask(broker, pop_request(invisibleTime=1))) == [0, 1, 2, 3, 4]
+    for wanted in ([0], [1, 2, 3, 4]):  # one trial, and four for its ack
+        reply = await ask(broker, pop_request(pollTime=20_000))
+        assert numbers(reply) == wanted
+        assert {(m.topic, m.reconsume_times) for m in decode_records(reply.body)} == {("T", 0)}
+        await ask(broker, ack_request(reply, decode_records(reply.body)[0]))
+    await broker.crash()
+    await broker.start()
+    popped = (await leader_of(broker)).delivery.popped
+    await popped.ready()
+    assert [one.note.offsets for one in popped.invisible()] == [[2, 3, 4]]
+
+
+@pytest.mark.parametrize("holds", [True, False])
+async def test_only_exempt_pops_are_given_up_if_their_copies_do_not_fit(broker, holds) -> None:
+    await ask(broker, topic_request("T", 2, attributes=f"+hold.unread={holds}".lower()))
+    await send(broker, range(3))
+    await ask(broker, pop_request())
+    leader = await leader_of(broker)
+    leader.engine.gauge.room_for_copies = lambda *_: 0
+    popped = leader.delivery.popped
+    with pytest.raises(NotStoredError) if holds else nullcontext():
+        await popped.store_again(leader.engine.end_pos)
+    assert len(popped.invisible()) == holds

@@ -135,3 +135,14 @@ async def test_a_stored_position_counts_without_the_other_rows(site: Site) -> No
     async with Reader(site.where) as reader:
         await read_to_end(reader, 10)
         assert await holders(site) == {"Orders": 3}
+
+
+async def test_a_tool_that_prints_most_of_a_refused_backlog_keeps_it(site: Site, caplog) -> None:
+    limit_disk(await site.brokers.leader(), 20)
+    sent = await follow(site, None, 200, 8000)
+    async with Reader(site.where) as tool:
+        [queue] = await tool.queues("Orders")
+        for offset in range(sent // 8, sent):
+            await tool.read(queue, offset, max=1)
+        assert await holders(site) == {"Orders": sent}
+    assert "gives up" not in caplog.text
