@@ -33,16 +33,6 @@ RUN_OVERHEAD: Final = 80
 _MAX_KEYS: Final = (MAX_PROPERTIES_BYTES - 16) // _KEY_BYTES
 # The only key of a parcel whose keys do not fit into its properties.
 ANY_KEY: Final = "*"
-# The limits of a parcel. The end of a file stays empty if the next parcel does not fit there.
-PARCEL_SHARE: Final = 1 / 32
-# The headers of smaller parcels would let each carried file grow by a tenth.
-_MIN_PARCEL_BYTES, _MAX_PARCEL_BYTES = 4 << 10, 2 << 20
-
-
-def parcel_bytes(file_bytes: int) -> int:
-    """Return the size at which a parcel is complete."""
-    wanted = max(int(file_bytes * PARCEL_SHARE), min(_MIN_PARCEL_BYTES, file_bytes // 8))
-    return min(_MAX_PARCEL_BYTES, wanted)
 
 
 class DamagedParcelError(StorageError):

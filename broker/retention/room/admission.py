@@ -15,6 +15,10 @@ from .disks import Disk
 _LAST_SHARE, _MIN_LAST_BYTES, _MAX_LAST_BYTES = 1 / 256, 16 << 10, 64 << 20
 # Files are removed when less than this multiple of the working room is free.
 CLEANING_ROOM: Final = 17 / 8
+# The limits of a parcel. The end of a file stays empty if the next parcel does not fit there.
+PARCEL_SHARE: Final = 1 / 32
+# The headers of smaller parcels would let each carried file grow by a tenth.
+_MIN_PARCEL_BYTES, _MAX_PARCEL_BYTES = 4 << 10, 2 << 20
 
 
 class Append(IntEnum):
@@ -52,6 +56,12 @@ class Demands(NamedTuple):
 def last_bytes(size: int, file_bytes: int) -> int:
     """Return the room for an election, the deletion of a group and the removal of a file."""
     return min(max(int(size * _LAST_SHARE), _MIN_LAST_BYTES), file_bytes, _MAX_LAST_BYTES)
+
+
+def parcel_bytes(file_bytes: int) -> int:
+    """Return the size at which a parcel is complete."""
+    wanted = max(int(file_bytes * PARCEL_SHARE), min(_MIN_PARCEL_BYTES, file_bytes // 8))
+    return min(_MAX_PARCEL_BYTES, wanted)
 
 
 def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]:

@@ -1,4 +1,4 @@
-"""Says which appends a broker's disks take now, and why they refuse others. No I/O.
+"""Says which appends a broker's disks take now, and why they refuse others.
 
 It applies the table of `admission.py` to the last measurement and the last decision of the policy.
 """
