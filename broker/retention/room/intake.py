@@ -23,6 +23,8 @@ log = logging.getLogger(__name__)
 # Takes this node's measurement; returns the voters' disks, its own first, and their quorum.
 GroupDisks = Callable[[Measured], tuple[list[Disk], int]]
 
+# If delayed messages take this share of a disk, further appends are probably delayed too.
+_MANY_WAITING: Final = 1 / 16
 _REFUSED: Final = "service not available now: "
 
 
@@ -77,12 +79,15 @@ class Intake:
 
     @property
     def demands(self) -> Demands:
-        """Those of `action`. Until the next survey, each appended byte may have to be carried."""
-        demands = self.action.demands
-        if not self.action.carries or demands.work >= self._file_bytes:
-            return demands
+        """Those of `action`. Until the next survey, each appended byte may need copies too."""
+        demands, waiting = self.action.demands, self.unread.waiting
         unknown = max(self.staged_pos() - self._surveyed_pos, 0)
-        return demands._replace(work=min(demands.work + unknown, self._file_bytes))
+        if demands.reserved and waiting.size > _MANY_WAITING * self.measured.size:
+            deliveries = unknown * waiting.deliveries // waiting.size
+            demands = demands._replace(reserved=demands.reserved + deliveries)
+        if self.action.carries and demands.work < self._file_bytes:
+            demands = demands._replace(work=min(demands.work + unknown, self._file_bytes))
+        return demands
 
     # --- refusals ---------------------------------------------------------------------------------
 
