@@ -211,6 +211,8 @@ class StandaloneBroker:
         found: list[MessageExt] = []
         while True:
             reply = await self.pull(topic, offset, queue_id)
+            if reply.code == 20:  # the file was removed during the read, so clients pull again
+                continue
             if reply.code:
                 assert reply.code in (19, 21), (reply.code, reply.remark)
                 break
