@@ -12,7 +12,8 @@ All numbers are big-endian:
 Source: RocketMQ IndexFile, IndexHeader.
 
 Entries are written first, then slots, then the header. Entries that the header does not count are
-not part of the index; `cut` removes them from the chains.
+not part of the index; `cut` removes them from the chains. The entries of records that the log no
+longer has may be a hole, apart from the first and the last entry; see `free_below`.
 """
 
 import errno
@@ -159,13 +160,15 @@ class IndexFile:
     Each call opens the file, so that it can be removed while another thread reads it.
     """
 
-    __slots__ = ("disk", "path", "shape")
+    __slots__ = ("_first_kept", "_freed", "disk", "path", "shape")
 
     def __init__(self, path: Path, disk: Disk, shape: Shape) -> None:
         """Use an existing file, or create it with `make`."""
         self.path = path
         self.disk = disk
         self.shape = shape
+        # The number of the first entry that the log still needs, and of the first behind the hole.
+        self._first_kept = self._freed = 1
 
     # --- reading ------------------------------------------------------------------------------
 
@@ -223,8 +226,8 @@ class IndexFile:
                     search, header, self.shape.slots, head, lambda n: self._entry_bytes(fd, n)
                 )
             except ValueError as e:
-                number = e.args[0]
-                raise self._damaged(self.shape.entry_at(number), f"entry {number}") from e
+                if (number := e.args[0]) >= self._first_kept:  # else the chain ends in the hole
+                    raise self._damaged(self.shape.entry_at(number), f"entry {number}") from e
 
     def read_slots(self, block_bytes: int) -> Iterator[tuple[int, bytes]]:
         """Yield (first slot, bytes) for each block of slots that is not empty."""
@@ -288,6 +291,17 @@ class IndexFile:
             for slot, data in slots:
                 self._pwrite(fd, data, HEADER_BYTES + slot * SLOT_BYTES)
             self._pwrite(fd, _HEADER.pack(*header), 0)
+
+    def free_below(self, pos: int, header: Header, least_bytes: float) -> None:
+        """Free the space of the entries below a physical offset, if that gains `least_bytes`.
+
+        A file has room for 400 MB of entries, so it could fill a small disk before it is removed.
+        """
+        self._first_kept = first = min(self.first_from(pos, header), header.next_entry - 1)
+        if (first - self._freed) * ENTRY_BYTES >= least_bytes:
+            with self._open("write") as fd:
+                self.disk.make_hole(fd, self.shape.entry_at(2), self.shape.entry_at(first))
+            self._freed = first
 
     def cut(self, header: Header, count: int) -> Header:
         """Remove the entries from number `count` (at least 2) on; return the new header.

@@ -69,13 +69,13 @@ def remove_from(disk: Disk, paths: Sequence[Path], reason: str) -> None:
         disk.remove(path)
 
 
-def reopen_newest(disk: Disk, files: list[OpenedFile], end_pos: int) -> int | None:
+def reopen_newest(disk: Disk, files: list[OpenedFile], begin_pos: int, end_pos: int) -> int | None:
     """Prepare the newest file for new entries.
 
     Args:
         disk: disk with the files.
-        files: the files, oldest first; those without a record below `end_pos` are removed.
-        end_pos: end of the log, a physical offset.
+        files: the files, oldest first; those without a record in the log are removed.
+        begin_pos, end_pos: the bounds of the log, as physical offsets.
 
     Returns:
         The physical offset from which to index again; None: index the whole log.
@@ -85,7 +85,7 @@ def reopen_newest(disk: Disk, files: list[OpenedFile], end_pos: int) -> int | No
         position = min(end_pos, header.end_pos)
         try:
             count = file.first_from(position, header)
-            if count > 1:
+            if count > file.first_from(begin_pos, header):
                 files[-1] = OpenedFile(file, file.cut(header, count))
                 if position < end_pos:
                     return position

@@ -138,6 +138,9 @@ class ProcessDisk:
         self._wait("size")
         return self._file(fd).cache.length
 
+    def make_hole(self, fd: int, start: int, end: int) -> None:
+        """This disk cannot free a part of a file."""
+
     def next_data(self, fd: int, offset: int) -> int | None:
         self._wait("next_data")
         return self._file(fd).next_data(offset)

@@ -18,7 +18,7 @@ from tests.support.requests import send_request
 
 
 def failing(error: Exception, calls: list[int]) -> Any:
-    async def remove_below(_pos: int) -> None:
+    async def remove_below(*_arguments) -> None:
         calls.append(1)
         raise error
 

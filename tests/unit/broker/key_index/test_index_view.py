@@ -299,7 +299,7 @@ async def test_remove_below_keeps_the_newest_file(start: Open, tmp_path: Path) -
     view = await start(feed)
     view.applied_to(feed.end)
     await found(view, "k")
-    await view.remove_below(feed.end)
+    await view.remove_below(feed.end, 1 << 30)
     assert len(contents(tmp_path / "index")) == 1
 
 

@@ -3,6 +3,7 @@
 import errno
 import os
 import struct
+import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -298,6 +299,41 @@ async def test_remove_below_removes_files_of_expired_records(
     index = open_index(tmp_path, threads)
     assert await index.recover(END, END + 1, trusted=True) == END
     await index.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems keep the space")
+@pytest.mark.parametrize("entries", [2500, 9000], ids=["complete file", "newest file"])
+@pytest.mark.parametrize("kept", [1500, 2, 1, 0])
+async def test_the_entries_of_removed_records_take_no_space(
+    tmp_path, threads, caplog, entries, kept
+):
+    log = rows(3000)
+    begin_pos, end_pos = log[-1].offset + 300 * (1 - kept), log[-1].offset + 300
+
+    def used_bytes():
+        return sum(path.stat().st_blocks * 512 for path in tmp_path.iterdir())
+
+    async def has_all_kept_keys(index):
+        for asked, offsets in answers(log[-kept:] if kept else []).items():
+            assert (await index.query(*asked, 10_000, *EVER)).offsets[: len(offsets)] == offsets
+        return index.broken is None
+
+    index = open_index(tmp_path, threads, slots=97, entries=entries)
+    await index.recover(0, END, trusted=True)
+    await put_from(index, log, 0)
+    await index.remove_below(log[900].offset, disk_bytes=1 << 30)
+    before = used_bytes()
+    assert before >= 4500 * 20, "a large disk keeps them, so that 0.9.0 need not rebuild the file"
+    await index.remove_below(begin_pos, disk_bytes=1 << 20)
+    assert used_bytes() <= kept * 30 + 5 * os.sysconf("SC_PAGESIZE")
+    assert await has_all_kept_keys(index)
+    await index.close()
+    for _ in range(2):
+        index = open_index(tmp_path, threads, slots=97, entries=entries)
+        await put_from(index, log, await index.recover(begin_pos, end_pos, trusted=True))
+        assert await has_all_kept_keys(index)
+        await index.close()
+    assert not caplog.text
 
 
 async def test_clear_removes_all_files(tmp_path: Path, threads: ThreadPoolExecutor) -> None:
