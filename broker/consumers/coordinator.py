@@ -274,9 +274,14 @@ class Coordinator(BrokerService):
         await self.popped.end_leases(leases)
         if topics.is_retry(topic):
             await self.end_waiting_retries(topic.removeprefix(RETRY_PREFIX), only_unused=True)
-        elif topic in names and not self._delivery.delayed.is_idle:
-            # This comes last, so a deletion that fails drops no message of a topic that remains.
+        # This comes last, so a deletion that fails drops no message of a topic that remains.
+        is_deleted = topic in names and not topics.is_retry(topic)
+        await self.end_waiting(topic, deletion if is_deleted else None)
+
+    async def end_waiting(self, topic: str, deletion: Deletion | None) -> None:
+        """Give up a topic's delayed messages up to a deletion, and its open transactions."""
+        if deletion and not self._delivery.delayed.is_idle:
             await store_deletion(self.node, topic, deletion, self._delivery.rules.longest_delay_ms)
         # Otherwise they stay open, because the topic may still be restored.
-        if (largest := self.engine.gauge.unread.waiting.largest) and largest.topic == topic:
+        if self.engine.gauge.unread.waiting.is_mostly_of(topic):
             await self._delivery.transactions.roll_back(topic)

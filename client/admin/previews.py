@@ -54,7 +54,7 @@ _SENTENCES: Final = {
     Kind.MEMBERS: "the consumer group {name} is created again by its {count} connected"
     " member{s}, which may repeat or skip messages",
     Kind.DELETES: "this deletes {count} stored message{s} of {topic}",
-    Kind.DELAYED: "this drops any delayed messages of {topic} that are not due yet",
+    Kind.DELAYED: "this drops any delayed or uncommitted messages of {topic}",
     Kind.HIDES: "this hides {count} message{s} of {topic}, which no consumer group has read",
     Kind.GIVES_UP: "retention may now remove the unread messages of {topic} like read ones, without"
     " a report",

@@ -54,7 +54,10 @@ def test_the_correct_service_passes(tmp_path: Path, seed: int) -> None:
     code, found = run_service(tmp_path, "ledgermq chaos", seed)
     program = found["program"]
     assert (code, program["verdict"]) == (0, "passed")
-    assert all(text.startswith("the run lacked '") for text in program["warnings"])
+    # If a fault loses the response to a half message, its sender never ends the transaction. A new
+    # leader takes the worker at the same IP for that sender, and repeats the check for minutes.
+    expected = "the run lacked '", "the check ran while transactions were open"
+    assert all(text.startswith(expected) for text in program["warnings"])
     states = [each["state"] for each in program["situations"]]
     # One process sends to both topics, so a failed send may be that of either.
     assert states == ["tested", "tested", "cannot know", "tested", "tested"]

@@ -52,9 +52,9 @@ class MonitoredCluster(Cluster):
         return dict(re.findall(r"^(ledgermq_raft_member_present{.*}) (\d)", text, re.MULTILINE))
 
 
-def get(url: str) -> str:
+def get(url: str, timeout_s: float = 2) -> str:
     try:
-        with build_opener(ProxyHandler({})).open(url, timeout=2) as response:
+        with build_opener(ProxyHandler({})).open(url, timeout=timeout_s) as response:
             return str(response.read().decode())
     except OSError:
         return ""
@@ -124,7 +124,8 @@ def expect(cluster: MonitoredCluster, url: str, sick: Node | None, reason: str =
     if shutil.which("promtool"):
         check_alert(cluster.folder, series, missing)
     wait_until(doctor_agrees, 30, "doctor")
-    wait_until(lambda: f"{3 - len(missing)} / 3" in get(url), 30, "the dashboard")
+    # The page itself waits for a frozen node.
+    wait_until(lambda: f"{3 - len(missing)} / 3" in get(url, 10), 30, "the dashboard")
     wait_until(lambda: {n.name: is_ready(n) for n in cluster.nodes} == present, 30, "ready")
 
 

@@ -62,7 +62,7 @@ class WaitingShare(NamedTuple):
     """The estimated bytes of a topic's delayed messages, or of a producer group's transactions.
 
     Attributes:
-        is_system: only the broker may delete the topic.
+        is_system: a deletion of the topic ends only these messages.
     """
 
     topic: str
@@ -80,7 +80,7 @@ class Waiting(NamedTuple):
         discarded: the estimated bytes of further delayed messages, which a deletion or a skip has
             given up. Unless it is 0, such messages get no copy when the disk needs room.
         largest: who has most of them. Like `discarded`, it is known only if they fill much of a
-            disk or are refused.
+            disk or half of their limit.
     """
 
     number: int = 0
@@ -88,6 +88,10 @@ class Waiting(NamedTuple):
     deliveries: int = 0
     discarded: int = 0
     largest: WaitingShare | None = None
+
+    def is_mostly_of(self, topic: str) -> bool:
+        """Whether a refusal would name this topic."""
+        return self.largest is not None and self.largest.topic == topic
 
 
 class Unread(NamedTuple):
@@ -213,6 +217,5 @@ def _waiting_text(waiting: Waiting, cluster: str) -> str:
         holder, loss = f"delayed retries of consumer group {group}", "give all its retries up"
         command = ["skipAccumulatedMessage", "-g", group, "-t", topic]
     cause += f"; about {bytes_text(size)} are {holder}"
-    if is_system:
-        return f"{cause}. {remedy}, or enlarge the disk"
+    loss = "give these messages up" if is_system else loss
     return f"{cause}. {remedy}, enlarge the disk, or {loss}: mqadmin {shlex.join(command)}"

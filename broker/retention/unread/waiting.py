@@ -20,12 +20,12 @@ from ledgermq.broker.retention.parcels.format import RECORD_OVERHEAD
 from ledgermq.broker.retention.room.holds import Waiting, WaitingShare
 from ledgermq.broker.state.topics import is_system
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
-from ledgermq.remoting.names import HALF_TOPIC, WHEEL_TOPIC
+from ledgermq.remoting.names import HALF_TOPIC
 
 from .queue_sizes import QueueSizes
 
 _SAMPLES: Final = 128
-# The sample is read above this share of the smallest disk, and whenever these messages are refused.
+# The sample is read above this share of the smallest disk, and whenever tools name these messages.
 _LARGE: Final = 1 / 8
 # A sample can miss some live messages, so only this share of the others counts as discarded.
 _SURE: Final = 15 / 16
@@ -57,7 +57,7 @@ async def survey_waiting(
         await budget.pause()
     gauge = engine.gauge
     is_large = size > _LARGE * min(disk.size for disk in gauge.disks)
-    if not (size and (is_large or WHEEL_TOPIC in gauge.closed or gauge.unread.waiting.discarded)):
+    if not (size and (is_large or gauge.action.has_many_waiting or gauge.unread.waiting.discarded)):
         return Waiting(number, size, deliveries)
     weight, ended = (size - owners.total()) // _SAMPLES, 0
     async for stored in _sample(engine, sizes, measured):
