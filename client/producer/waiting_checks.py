@@ -129,16 +129,27 @@ class WaitingChecks:
         decides again.
         """
         flags = {True: SysFlag.TRANSACTION_COMMIT, False: SysFlag.TRANSACTION_ROLLBACK, None: 0}
-        header = question.header
-        end = EndTransactionRequest(
+        end = self._request(question.header, flags[commit])
+        end.from_transaction_check, end.lmq_running = commit is not None, commit is None or None
+        _respond(question.connection, end)
+
+    def report_end(self, connection: Connection, header: CheckTransactionStateRequest) -> None:
+        """Report that the sender of a transaction has finished, so that a rollback is final."""
+        end = self._request(header, 0)
+        end.lmq_if_open = True
+        _respond(connection, end)
+
+    def _request(self, header: CheckTransactionStateRequest, flag: int) -> EndTransactionRequest:
+        return EndTransactionRequest(
             producer_group=self._group,
             tran_state_table_offset=header.tran_state_table_offset,
             commit_log_offset=header.commit_log_offset,
-            commit_or_rollback=flags[commit],
+            commit_or_rollback=flag,
             msg_id=header.msg_id or "",
-            from_transaction_check=commit is not None,
             transaction_id=header.transaction_id,
-            lmq_running=commit is None or None,
         )
-        with suppress(LedgerMQError):  # the next leader asks again
-            question.connection.oneway(RemotingCommand(RequestCode.END_TRANSACTION, end.to_ext()))
+
+
+def _respond(connection: Connection, end: EndTransactionRequest) -> None:
+    with suppress(LedgerMQError):  # the next leader asks again
+        connection.oneway(RemotingCommand(RequestCode.END_TRANSACTION, end.to_ext()))

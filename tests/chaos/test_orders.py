@@ -54,8 +54,8 @@ def test_the_correct_service_passes(tmp_path: Path, seed: int) -> None:
     code, found = run_service(tmp_path, "ledgermq chaos", seed)
     program = found["program"]
     assert (code, program["verdict"]) == (0, "passed")
-    # If a fault loses the response to a half message, its sender never ends the transaction. A new
-    # leader takes the worker at the same IP for that sender, and repeats the check for minutes.
+    # The load may end before a check of its failed transaction reaches it. After a failover, the
+    # worker at the same IP counts as that sender, so the check is repeated for minutes.
     expected = "the run lacked '", "the check ran while transactions were open"
     assert all(text.startswith(expected) for text in program["warnings"])
     states = [each["state"] for each in program["situations"]]
