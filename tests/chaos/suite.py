@@ -14,8 +14,7 @@ from .run import Plan, run
 # The odd seed has a group of five, which some partitions need.
 SEEDS = (0xC4A06, 0xC4A07)
 FAULTS = 34
-# Each official client with and without users and TLS.
-GRPC_SEEDS, GRPC_FAULTS = range(6), 16
+GRPC_FAULTS = 16
 # Low enough for slow machines.
 LEAST_FAULTS, LEAST_ACKNOWLEDGED = 60, 10_000
 # The only traceback that a broker may log.

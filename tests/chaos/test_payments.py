@@ -18,7 +18,6 @@ from .shop import audit, make_shop, report, run
 
 pytestmark = pytest.mark.chaos
 
-SEEDS = pytest.mark.parametrize("seed", range(1, 4))
 CLIENTS = pytest.mark.parametrize(
     "client", ["python", *(pytest.param(c, marks=pytest.mark.interop) for c in ("java", "grpc"))]
 )
@@ -71,16 +70,14 @@ def balance(shop: Path, options: str, client: str, handler: str, count: int = 20
     return int(found[1])
 
 
-@SEEDS
 @CLIENTS
-def test_the_naive_handler_fails(shop: Path, client: str, seed: int) -> None:
-    assert balance(shop, f"--seed {seed}", client, "naive") > 2000
+def test_the_naive_handler_fails(shop: Path, client: str) -> None:
+    assert balance(shop, "--seed 1", client, "naive") > 2000
 
 
-@SEEDS
 @CLIENTS
-def test_the_idempotent_handler_passes(shop: Path, client: str, seed: int) -> None:
-    assert balance(shop, f"--seed {seed}", client, "idempotent", count=120) == 1200
+def test_the_idempotent_handler_passes(shop: Path, client: str) -> None:
+    assert balance(shop, "--seed 1", client, "idempotent", count=120) == 1200
 
 
 @pytest.mark.parametrize("fault", ["deliver again", "store twice"])

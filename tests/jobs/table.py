@@ -22,8 +22,9 @@ from .job import Job, Load
 from .runner import FOLDER, REPORT
 
 LOGS = Path("build/jobs")
-FRESH_CPU_MINUTES, PURE_SEEDS = 5, range(100, 230)
-COMBINED_SEEDS = 4
+FRESH_CPU_MINUTES, PURE_CPU_MINUTES = 5, 2
+# Three seeds in a row have each official gRPC client.
+COMBINED_SEEDS, GRPC_SEEDS = 4, 3
 SMALL_CASES_NODES = 4
 # Rounds begin for so long; the last ones and the repetitions take about eight minutes more.
 STORY_MINUTES = 3
@@ -65,12 +66,11 @@ _ALONE = {
 # Files that would take over ten minutes -> the number of jobs that share the other tests.
 _SPLIT = {
     "tests/drill/kubernetes/test_pods.py": 3,
-    "tests/chaos/test_payments.py": 3,
     "tests/chaos/test_grpc.py": 3,
     "tests/chaos/test_full_disks.py": 2,
     "tests/chaos/workers/test_promises.py": 3,
     "tests/interop/workers/test_table.py": 3,
-    "tests/chaos/test_orders.py": 3,
+    "tests/chaos/test_orders.py": 2,
     "tests/drill/test_celery_control.py": 2,
     "tests/drill/test_released_programs.py": 2,
     "tests/interop/test_moving.py": 2,
@@ -82,6 +82,7 @@ _WITHOUT_JOB = "tests/sim/group/test_clients.py"
 
 # The long jobs that are not regular: the start of their names -> their inputs.
 _DEPLOYED = "deploy/container/", "deploy/helm/", "ledgermq/tooling/ready.py"
+_APPLIED = "tests/drill/production/", "ledgermq/deploy/", "deploy/ledgermq-"
 _INPUTS = {
     "model/": ("tests/model/",),
     "small-cases/": (
@@ -91,6 +92,8 @@ _INPUTS = {
     f"{_GUEST}test_power": (_GUEST, "dledger/store/", "broker/standalone/", "ledgermq/base/flush"),
     _GUEST: (_GUEST, *_DEPLOYED),
     "tests/drill/kubernetes/": ("tests/drill/kubernetes/", *_DEPLOYED),
+    "tests/drill/production/test_changes": _APPLIED,
+    "tests/drill/production/test_members": _APPLIED,
 }
 
 _GRPC_TOOLS = ["go", "javac", "mvn"]
@@ -123,7 +126,7 @@ def table() -> list[Job]:
 
 def _with_inputs(job: Job) -> Job:
     found = (inputs for start, inputs in _INPUTS.items() if job.name.startswith(start))
-    return replace(job, inputs=next(found, ()))
+    return replace(job, inputs=next(found, job.inputs))
 
 
 def _python(module: str, *arguments: object) -> list[str]:
@@ -199,12 +202,10 @@ def _faults() -> Iterator[Job]:
     yield Job("faults/fresh", [*command, "--seed", str(_fresh_seed() | 1)], Load.WAITS, ["go"])
     outages = _python("tests.chaos", "long", "--faults", 0, "--trials", long_run.LEAST_TRIALS)
     yield Job("faults/outages", outages, Load.ALONE, ["go"])
-    for seed in suite.GRPC_SEEDS:
-        options = "--grpc", "--seed", str(seed), "--faults", str(suite.GRPC_FAULTS)
-        grpc = [*command, *options, "--out", f"build/chaos/grpc-{seed}"]
-        yield Job(f"faults/grpc-{seed}", grpc, Load.ALONE, _GRPC_TOOLS)
+    options = "--grpc", "--seed", str(_fresh_seed()), "--faults", str(suite.GRPC_FAULTS)
+    yield Job("faults/grpc", [*command, *options], Load.ALONE, _GRPC_TOOLS)
     module = "tests.chaos.combined"
-    command = _python(module, "--grpc", "--seeds", len(suite.GRPC_SEEDS), "--jobs", 3)
+    command = _python(module, "--grpc", "--first", _fresh_seed(), "--seeds", GRPC_SEEDS)
     yield Job("combined/grpc", command, Load.ALONE, _GRPC_TOOLS)
     command = _python(module, "--first", _fresh_seed(), "--seeds", COMBINED_SEEDS)
     yield Job("combined/fresh", command, Load.ALONE)
@@ -223,7 +224,7 @@ def _simulations() -> Iterator[Job]:
     yield job("sample", "--first", _FIRST_SAMPLE_SEED, "--seeds", SAMPLE_SEEDS, is_core=True)
     yield job("found", "--seeds", 0, "--found", is_core=True)
     yield job("fresh", "--seeds", 0, "--fresh-minutes", FRESH_CPU_MINUTES)
-    yield job("pure", "--first", PURE_SEEDS.start, "--seeds", len(PURE_SEEDS))
+    yield job("pure", "--seeds", 0, "--fresh-minutes", PURE_CPU_MINUTES)
 
 
 def _searches() -> Iterator[Job]:
@@ -237,9 +238,12 @@ def _searches() -> Iterator[Job]:
 
 
 def _mutants() -> Iterator[Job]:
+    """The inputs of each table are the files that it changes, and the tests that must notice."""
     for name in sorted(path.stem for path in catalogue.FOLDER.glob("*.toml")):
         command = _python("tests.mutants", "--from", name)
-        yield Job(f"mutants/{name}", command, Load.ALONE)
+        paths = {p.partition("::")[0] for m in catalogue.load(name) for p in (m.file, *m.tests)}
+        inputs = f"tests/mutants/{name}.toml", *sorted(paths)
+        yield Job(f"mutants/{name}", command, Load.ALONE, inputs=inputs)
 
 
 def _without_processes(tests: Tests) -> Iterator[Job]:
