@@ -75,12 +75,8 @@ async def test_a_backlog_that_is_not_held_stays_readable_until_it_is_read(site, 
     await site.admin.create_topic("Wide", queues=1)
     assert await counts(site) == (3, 1)
     await read_one(site)
-
-    async def is_reduced() -> bool:
-        await site.admin.create_topic("Wide", queues=1)
-        return await counts(site) == (1, 1)
-
-    await until(is_reduced, what="the reduction, once the broker counts the message as read")
+    await site.admin.create_topic("Wide", queues=1)
+    assert await counts(site) == (1, 1)
 
 
 @thorough
