@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.last_entries import LastEntries
 from ledgermq.base.logger import get_logger
 from ledgermq.client.routing.instance import Instance
 from ledgermq.remoting.codes import RequestCode
@@ -31,6 +32,7 @@ _MAX_REPEATS: Final = 2
 _MAX_WAITING: Final = 20_000
 _MAX_WAITING_BYTES: Final = 256 << 20
 _RENEWED_AT_ONCE: Final = 200
+_MAX_NOT_BEGUN: Final = 10_000
 
 
 @dataclass(slots=True)
@@ -47,7 +49,11 @@ class _Question:
 
 
 class WaitingChecks:
-    """The transaction checks of one producer; `decide` returns the outcome of a message."""
+    """The transaction checks of one producer; `decide` returns the outcome of a message.
+
+    Attributes:
+        not_begun: the ids of the half messages whose send has failed, so that no block has run.
+    """
 
     def __init__(
         self,
@@ -62,6 +68,7 @@ class WaitingChecks:
         self._open: dict[object, _Question] = {}
         self._bytes = 0
         self._renewing: asyncio.Task[None] | None = None
+        self.not_begun = LastEntries[str | None, None](_MAX_NOT_BEGUN)
 
     def add(
         self, connection: Connection, header: CheckTransactionStateRequest, message: MessageExt
@@ -129,27 +136,18 @@ class WaitingChecks:
         decides again.
         """
         flags = {True: SysFlag.TRANSACTION_COMMIT, False: SysFlag.TRANSACTION_ROLLBACK, None: 0}
-        end = self._request(question.header, flags[commit])
-        end.from_transaction_check, end.lmq_running = commit is not None, commit is None or None
-        _respond(question.connection, end)
-
-    def report_end(self, connection: Connection, header: CheckTransactionStateRequest) -> None:
-        """Report that the sender of a transaction has finished, so that a rollback is final."""
-        end = self._request(header, 0)
-        end.lmq_if_open = True
-        _respond(connection, end)
-
-    def _request(self, header: CheckTransactionStateRequest, flag: int) -> EndTransactionRequest:
-        return EndTransactionRequest(
+        header = question.header
+        end = EndTransactionRequest(
             producer_group=self._group,
             tran_state_table_offset=header.tran_state_table_offset,
             commit_log_offset=header.commit_log_offset,
-            commit_or_rollback=flag,
+            commit_or_rollback=flags[commit],
             msg_id=header.msg_id or "",
+            from_transaction_check=commit is not None,
             transaction_id=header.transaction_id,
+            lmq_running=commit is None or None,
         )
-
-
-def _respond(connection: Connection, end: EndTransactionRequest) -> None:
-    with suppress(LedgerMQError):  # the next leader asks again
-        connection.oneway(RemotingCommand(RequestCode.END_TRANSACTION, end.to_ext()))
+        if commit is False and header.msg_id in self.not_begun:
+            end.lmq_running = False
+        with suppress(LedgerMQError):  # the next leader asks again
+            question.connection.oneway(RemotingCommand(RequestCode.END_TRANSACTION, end.to_ext()))
