@@ -52,9 +52,9 @@ class MonitoredCluster(Cluster):
         return dict(re.findall(r"^(ledgermq_raft_member_present{.*}) (\d)", text, re.MULTILINE))
 
 
-def get(url: str, timeout_s: float = 2) -> str:
+def get(url: str) -> str:
     try:
-        with build_opener(ProxyHandler({})).open(url, timeout=timeout_s) as response:
+        with build_opener(ProxyHandler({})).open(url, timeout=2) as response:
             return str(response.read().decode())
     except OSError:
         return ""
@@ -120,12 +120,17 @@ def expect(cluster: MonitoredCluster, url: str, sick: Node | None, reason: str =
         named = re.findall(rf"\b(n\d) at \S+ {reason}", " ".join(found))
         return named == missing if sick else not found
 
+    def dashboard_agrees() -> bool:
+        """A slow node is in touch, and its role has a mark."""
+        page, is_slow = get(url), "fsync" in reason
+        in_touch = 3 if is_slow else 3 - len(missing)
+        return f"{in_touch} / 3" in page and (", slow" in page) == is_slow
+
     wait_until(lambda: metric() == present, 60, "the metric")
     if shutil.which("promtool"):
         check_alert(cluster.folder, series, missing)
     wait_until(doctor_agrees, 30, "doctor")
-    # The page itself waits for a frozen node.
-    wait_until(lambda: f"{3 - len(missing)} / 3" in get(url, 10), 30, "the dashboard")
+    wait_until(dashboard_agrees, 30, "the dashboard")
     wait_until(lambda: {n.name: is_ready(n) for n in cluster.nodes} == present, 30, "ready")
 
 
