@@ -48,6 +48,8 @@ _MARK: Final = b"DEL"
 _TIMER_MARK: Final = b"TIMER_"
 
 _SPAN_MS: Final = (100, 10_000, 1_000_000)
+# The greatest result of `copies_left`.
+MOST_COPIES: Final = len(_SPAN_MS)
 # Number of queues, for each length of span, that hold messages of the future. The others are a
 # reserve: they keep each queue's messages in order when the clocks of two leaders differ.
 _REACH: Final = WHEEL_SPANS - 18

@@ -15,6 +15,8 @@ from .disks import Disk
 _LAST_SHARE, _MIN_LAST_BYTES, _MAX_LAST_BYTES = 1 / 256, 16 << 10, 64 << 20
 # Files are removed when less than this multiple of the working room is free.
 CLEANING_ROOM: Final = 17 / 8
+# What a message adds to the log when it is popped and acknowledged alone.
+NOTE_BYTES: Final = 1024
 # The limits of a parcel. The end of a file stays empty if the next parcel does not fit there.
 PARCEL_SHARE: Final = 1 / 32
 # The headers of smaller parcels would let each carried file grow by a tenth.
@@ -45,12 +47,15 @@ class Demands(NamedTuple):
         reserved: further bytes that sends must leave.
         is_rationed: the oldest file must go, so notes must leave room for that.
         growth: what carrying all unread messages adds to the log. Sends and copies must leave it.
+        is_jammed: waiting messages fill the log, and no file can go. Only their deliveries make a
+            removal worth its copies, so they get the room of notes.
     """
 
     work: int = 0
     reserved: int = 0
     is_rationed: bool = False
     growth: int = 0
+    is_jammed: bool = False
 
 
 def last_bytes(size: int, file_bytes: int) -> int:
@@ -68,12 +73,14 @@ def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]
     """Return the free bytes that each kind needs; the percentages are those of the defaults."""
     limits, work, last = disk.limits, demands.work, last_bytes(disk.size, file_bytes)
     kept = last / 2 if work else 0  # copies leave it too
-    notes = max(limits.copies + last, kept + work * 9 / 8) if demands.is_rationed else 0
+    rationed = max(limits.copies + last, kept + work * 9 / 8)
+    notes = rationed if demands.is_rationed else 0
     sends = max(limits.full + demands.reserved, kept + work * 11 / 8)
     copies = max((3 * limits.copies + limits.full) / 4, kept + work * 10 / 8)
     return {
         Append.SEND: sends + demands.growth,  # 10%
-        Append.COPY: copies + demands.growth,  # 4%
+        Append.COPY: (min(rationed, copies) if demands.is_jammed else copies)
+        + demands.growth,  # 4%
         Append.NOTE: max(notes, last / 2),  # 2%
         Append.RELEASE: max(notes and limits.copies / 2, last / 2),  # 1%
         Append.RESCUE: last / 2,

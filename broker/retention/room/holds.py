@@ -80,7 +80,7 @@ class Waiting(NamedTuple):
         discarded: the estimated bytes of further delayed messages, which a deletion or a skip has
             given up. Unless it is 0, such messages get no copy when the disk needs room.
         largest: who has most of them. Like `discarded`, it is known only if they fill much of a
-            disk or half of their limit.
+            disk, or if tools name them.
     """
 
     number: int = 0

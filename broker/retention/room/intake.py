@@ -7,10 +7,10 @@ import logging
 import math
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, NamedTuple
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC, HOLD_UNREAD
 
 from .admission import CLEANING_ROOM, Append, Demands, floors, highest_taken, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
@@ -23,9 +23,14 @@ log = logging.getLogger(__name__)
 # Takes this node's measurement; returns the voters' disks, its own first, and their quorum.
 GroupDisks = Callable[[Measured], tuple[list[Disk], int]]
 
-# If delayed messages take this share of a disk, further appends are probably delayed too.
-_MANY_WAITING: Final = 1 / 16
 _REFUSED: Final = "service not available now: "
+
+
+class Totals(NamedTuple):
+    """What has been appended up to a moment: the end of the log, and `Intake.promised`."""
+
+    end_pos: int = 0
+    promised: int = 0
 
 
 class Intake:
@@ -38,6 +43,7 @@ class Intake:
         action, unread: the last decision of the policy, and the survey that it has used.
         closed: the topics that take no sends.
         staged_pos: returns the end of the log with the appends that are not written yet.
+        promised: returns the most bytes that the drain of all waiting messages so far can add.
         in_transit: returns the bytes of the parcels whose originals a log still has if it begins at
             a position. They count as free, because the next removal returns them.
     """
@@ -54,6 +60,7 @@ class Intake:
         self._log_bounds = log_bounds
         self._group_disks = group_disks or (lambda own: (divide(config, [own]), 1))
         self.staged_pos: Callable[[], int] = lambda: self.end_pos
+        self.promised: Callable[[], int] = lambda: 0
         self.in_transit: Callable[[int], int] = lambda _begin_pos: 0
         self.use = use
         self.limits = DiskLimits.of(config, self.use)
@@ -61,7 +68,7 @@ class Intake:
         self.disks, self.quorum = divide(config, [self.measured]), 1
         self.action, self.unread = Action(), Unread()
         self.closed: Collection[str] = ()
-        self._surveyed_pos = 0
+        self._surveyed = Totals()
         self._highest = Append.SEND
         self._refusal: str | None = None
         self._uses_reserve = False
@@ -78,13 +85,17 @@ class Intake:
         return self._log_bounds()[1]
 
     @property
+    def totals(self) -> Totals:
+        """What a survey covers if it begins now."""
+        return Totals(self.end_pos, self.promised())
+
+    @property
     def demands(self) -> Demands:
         """Those of `action`. Until the next survey, each appended byte may need copies too."""
-        demands, waiting = self.action.demands, self.unread.waiting
-        unknown = max(self.staged_pos() - self._surveyed_pos, 0)
-        if demands.reserved and waiting.size > _MANY_WAITING * self.measured.size:
-            deliveries = unknown * waiting.deliveries // waiting.size
-            demands = demands._replace(reserved=demands.reserved + deliveries)
+        demands, unknown = self.action.demands, max(self.staged_pos() - self._surveyed.end_pos, 0)
+        if not self._config.clean_file_forcibly_enable:
+            promised = max(self.promised() - self._surveyed.promised, 0)
+            demands = demands._replace(reserved=demands.reserved + promised)
         if self.action.carries and demands.work < self._file_bytes:
             demands = demands._replace(work=min(demands.work + unknown, self._file_bytes))
         return demands
@@ -135,7 +146,8 @@ class Intake:
         is_helper = bool(self.action.blocking) and group in self.unread.helpers
         can_carry = self._beyond_work() >= 0
         is_needed = is_helper and not (can_carry or (may_stall and self.action.carries))
-        work, _, _, growth = Demands() if is_needed else self.demands
+        demands = Demands() if is_needed else self.demands
+        work, growth = demands.work, demands.growth
         if can_carry and source in self.closed and self.slack() < size + work / 4:
             return self.topic_refusal(source)
         kind = Append.RELEASE if is_helper else Append.COPY
@@ -146,6 +158,17 @@ class Intake:
         if is_helper:
             topics = tuple(t for t in topics if not (is_needed or t.startswith(DLQ_PREFIX)))
         return self.refusal(kind) or next(filter(None, map(self.topic_refusal, topics)), None)
+
+    def exempt_refusal(self, size: int) -> str | None:
+        """Why copies of so many bytes with `hold.unread=false` are refused; None if they are not.
+
+        Such copies close no topic, so a failing worker would take the room of all sends.
+        """
+        _, gap = self.margins()[0]
+        is_removing = self._config.clean_file_forcibly_enable and self.action.demands.is_rationed
+        if is_removing and self.slack() - size < gap / 2:
+            return f"{_REFUSED}retries with {HOLD_UNREAD}=false wait while the disk needs room"
+        return None
 
     def _beyond_work(self) -> float:
         """Return the free bytes beyond the working room; negative: nothing can be carried."""
@@ -224,9 +247,9 @@ class Intake:
 
     # --- decisions --------------------------------------------------------------------------------
 
-    def follow(self, action: Action, unread: Unread, surveyed_pos: int | None = None) -> None:
+    def follow(self, action: Action, unread: Unread, surveyed: Totals | None = None) -> None:
         """Apply a decision of the policy, whose survey has covered the log, or a part of it."""
-        self._surveyed_pos = self.end_pos if surveyed_pos is None else surveyed_pos
+        self._surveyed = surveyed or self.totals
         before, closed = self.closed, action.closed
         self.action, self.unread, self.closed = action, unread, closed
         if self._config.is_slave:

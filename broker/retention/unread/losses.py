@@ -69,12 +69,13 @@ def record_loss(node: BrokerNode, group: str, topic: str, number: int) -> None:
     progress = _progress(node, group, topic)
     loss = _stored(node, group, topic).with_more(number, progress, node.records.wall_ms())
     _store(node, group, topic, loss)
-    log.warning(
+    log.warning(  # the sum tells it from a repeated warning, which the log would omit
         "retention removes up to %d messages of topic %s that consumer group %s has not read;"
-        " fewer if it filters them. See mqadmin doctor",
+        " fewer if it filters them. The recent sum is %d. See mqadmin doctor",
         number,
         topic,
         group,
+        loss.number,
     )
 
 

@@ -76,7 +76,9 @@ class RemovedMessages:
             lost[part.key[0]] += await count(part.key, part.first)
             await budget.pause()
         for topic, number in (+lost).items():
-            log.warning("retention removes %d messages of %s that nobody has read", number, topic)
+            # The log omits a warning that repeats an earlier one, so each names its position.
+            text = "retention removes %d messages of %s that nobody has read, before byte %d"
+            log.warning(text, number, topic, pos)
         self._counted_pos = pos
 
     async def before_expiry(self, topic: str, first_offsets: Mapping[int, int]) -> None:

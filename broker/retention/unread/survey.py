@@ -9,6 +9,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from ledgermq.base import budget
@@ -35,6 +36,7 @@ from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.process.metrics import Sample
 from ledgermq.remoting.bodies.health import Cause
 
+from .exemptions import is_held
 from .holders import Holders, Part
 from .queue_sizes import QueueSizes
 from .waiting import survey_waiting
@@ -118,7 +120,7 @@ class HoldSurvey:
     async def _with_unheld_pops(self, unread: Unread) -> Unread:
         """Add `Unread.unheld_bytes`, by the mean size of a queue's messages, and `unheld`."""
         size, carried = 0.0, dict[QueueKey, int]()
-        for queue in self._popped.invisible_queues():
+        for queue in filter(partial(is_held, self._engine.node), self._popped.invisible_queues()):
             key, found = queue[1:], self._popped.unfinished(queue)
             if found is not None and found.first < unread.firsts.get(key, math.inf):
                 span = await self._span(key, found.first, Scope(), self._sizes)

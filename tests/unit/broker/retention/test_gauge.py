@@ -143,6 +143,17 @@ def test_retries_leave_the_working_room(free_gib, may_stall, is_taken):
     assert (gauge.retry_refusal("mail", size=1 << 20, may_stall=may_stall) is None) == is_taken
 
 
+@pytest.mark.parametrize("forcibly", [True, False])
+def test_delayed_messages_reserve_their_drain_before_a_survey_has_found_them(forcibly):
+    gauge = gauge_of(lambda: [disk(100, 50)], clean_file_forcibly_enable=forcibly)
+    begun = gauge.totals
+    gauge.promised = lambda: 45 * GIB
+    gauge.follow(Action(), Unread(), begun)
+    assert (gauge.takes(Append.SEND), gauge.takes(Append.COPY)) == (forcibly, True)
+    gauge.follow(Action(), Unread(), gauge.totals)
+    assert gauge.takes(Append.SEND)
+
+
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
     gauge, hold = gauge_of(lambda: [disk(100, 30)]), Hold("%DLQ%mail", Strength.UNCLAIMED, 0, 0)
     gauge.follow(Action(closed=frozenset([hold.topic])), Unread([hold]))
