@@ -78,6 +78,7 @@ class WaitingQueue(NamedTuple):
         copies: so many bring each to its topic.
         earlier: the number of half messages before `first` that wait too.
         earlier_sizes: their bytes, by topic and producer group.
+        uncopied: the number of those that have never been stored again.
     """
 
     key: QueueKey
@@ -85,6 +86,7 @@ class WaitingQueue(NamedTuple):
     copies: int
     earlier: int = 0
     earlier_sizes: Mapping[tuple[str, str], int] = {}
+    uncopied: int = 0
 
 
 class DelayRules:

@@ -81,6 +81,7 @@ class Waiting(NamedTuple):
             given up. Unless it is 0, such messages get no copy when the disk needs room.
         largest: who has most of them. Like `discarded`, it is known only if they fill much of a
             disk, or if tools name them.
+        growth: the part of `size` that the log gets only with the first copies of half messages.
     """
 
     number: int = 0
@@ -88,6 +89,7 @@ class Waiting(NamedTuple):
     deliveries: int = 0
     discarded: int = 0
     largest: WaitingShare | None = None
+    growth: int = 0
 
     def is_mostly_of(self, topic: str) -> bool:
         """Whether a refusal would name this topic."""

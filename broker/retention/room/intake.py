@@ -214,6 +214,13 @@ class Intake:
             found.append((free - floor, max(cleaning - floor, 0)))
         return found
 
+    @property
+    def lacks_room_alone(self) -> bool:
+        """Whether another disk has the working room, and this one does not."""
+        work = self.demands.work
+        own, *others = (free - last_bytes(d.size, self._file_bytes) / 2 for d, free in self._free())
+        return own < work and any(free > work * 9 / 8 for free in others)
+
     def slack(self, kind: Append = Append.SEND) -> float:
         """Return the bytes of a kind that this disk, a majority and the `_awaited` disks take."""
         demands, file_bytes = self.demands, self._file_bytes

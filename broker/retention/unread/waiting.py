@@ -25,6 +25,8 @@ from ledgermq.remoting.names import HALF_TOPIC
 from .queue_sizes import QueueSizes
 
 _SAMPLES: Final = 128
+# About what an end marker, and the properties of a half message's copy, add to the log.
+_MARKER_BYTES: Final = 640
 # The sample is read above this share of the smallest disk, and whenever tools name these messages.
 _LARGE: Final = 1 / 8
 # A sample can miss some live messages, so only this share of the others counts as discarded.
@@ -42,7 +44,7 @@ async def survey_waiting(
     """Return the messages that wait in these queues."""
     overhead = max(engine.node.records.header_bytes, RECORD_OVERHEAD)
     measured, owners = list[tuple[WaitingQueue, int]](), Counter[_Owner]()
-    number = size = deliveries = 0
+    number = size = deliveries = markers = growth = 0
     for waiting in queues:
         queue = engine.reader.queue(*waiting.key)
         first = max(waiting.first, queue.min_offset)
@@ -54,11 +56,14 @@ async def survey_waiting(
         own = record_bytes + count * overhead + sum(waiting.earlier_sizes.values())
         number, size = number + count + waiting.earlier, size + own
         deliveries += own * waiting.copies
+        if waiting.key[0] == HALF_TOPIC:
+            markers += (count + waiting.earlier) * _MARKER_BYTES
+            growth += (count + waiting.uncopied) * _MARKER_BYTES
         await budget.pause()
     gauge = engine.gauge
     is_large = size > _LARGE * min(disk.size for disk in gauge.disks)
     if not (size and (is_large or gauge.action.has_many_waiting or gauge.unread.waiting.discarded)):
-        return Waiting(number, size, deliveries)
+        return Waiting(number, size + markers, deliveries, growth=growth)
     weight, ended = (size - owners.total()) // _SAMPLES, 0
     async for stored in _sample(engine, sizes, measured):
         if found := _owner(engine, stored):
@@ -67,7 +72,7 @@ async def survey_waiting(
             ended += weight
     left = 1 - _SURE * ended / size
     number, size, deliveries = (math.ceil(left * n) for n in (number, size, deliveries))
-    return Waiting(number, size, deliveries, ended, _largest(config, owners))
+    return Waiting(number, size + markers, deliveries, ended, _largest(config, owners), growth)
 
 
 async def _sample(

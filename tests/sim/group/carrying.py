@@ -51,7 +51,7 @@ _BODY_BYTES = (200, 8000, 24_000, 24_000, 40_000)
 _STREAM_BYTES = 40_000
 _PACE_S = 0.15
 _MAX_CRASHES = 4
-_SET_UP_US = 20 * S
+_SET_UP_US = 60 * S
 # Workers fail for so long after the last fault.
 _OUTAGE_US = 5 * S
 _QUIET_US, _COPIES_END_US = 2 * S, 30 * S

@@ -167,4 +167,6 @@ FOUND = [
     Found(0x27C2, "retries had no limit once the log had outgrown a silent voter's disk a little"),
     Found(0xEF7, "simulation: a disk with other files and enough room was expected to be full"),
     Found(0x1272, "the log outgrew the disk of a learner just before its promotion"),
+    Found(0x3F85, "a leader without the working room stayed; its followers had little more"),
+    Found(0x4A2D, "simulation: a node that had reached former machines was not to ask for help"),
 ]

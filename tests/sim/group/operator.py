@@ -147,6 +147,8 @@ class Operator:
                 continue  # it would refuse the flag once the operator has started the others
             harmed = sum(not other.whole for other in group.all)
             is_due = harmed >= len(core.group[0]) / 2
+            if not is_due and any(m.running and m.id in core.group[0] for m in group.formers):
+                continue  # it may have reached a former machine instead of the member with that id
             require(is_due, "operator_is_needed", f"{member.name} asks, with {harmed} harmed")
             # The refusal names a learner with a longer log: the flag makes it a voter.
             longest = max([member, *longer], key=_log_end)

@@ -154,6 +154,20 @@ def test_delayed_messages_reserve_their_drain_before_a_survey_has_found_them(for
     assert gauge.takes(Append.SEND)
 
 
+@pytest.mark.parametrize(
+    ("free_gib", "is_removing", "is_taken"),
+    [
+        pytest.param(14, True, True, id="a removal keeps up"),
+        pytest.param(12, True, False, id="it does not, so sends get the rest"),
+        pytest.param(12, False, True, id="no removal would end the wait"),
+    ],
+)
+def test_exempt_retries_leave_the_room_of_sends(free_gib, is_removing, is_taken):
+    gauge = gauge_of(lambda: [disk(100, free_gib)])
+    gauge.follow(Action(demands=Demands(is_rationed=is_removing)), Unread())
+    assert (gauge.exempt_refusal(1 << 20) is None, gauge.refusal()) == (is_taken, None)
+
+
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
     gauge, hold = gauge_of(lambda: [disk(100, 30)]), Hold("%DLQ%mail", Strength.UNCLAIMED, 0, 0)
     gauge.follow(Action(closed=frozenset([hold.topic])), Unread([hold]))
