@@ -2,10 +2,12 @@
 
 import re
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from ledgermq.broker.requests.admin import topics
+from ledgermq.broker.retention.room.holds import Unread
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.bodies.registration import (
@@ -34,7 +36,10 @@ CREATE = {
 @pytest.fixture
 def bench() -> Bench:
     bench = Bench()
-    stats, engine = BrokerStats(lambda: 0, 0), SimpleNamespace(deleted_topics=dict)
+    stats, engine = (
+        BrokerStats(lambda: 0, 0),
+        SimpleNamespace(deleted_topics=dict, gauge=Mock(unread=Unread())),
+    )
     delivery = SimpleNamespace(delayed=SimpleNamespace(waiting_queues=list))
     bench.serve(topics, stats=stats, engine=engine, delivery=delivery)
     return bench
