@@ -227,7 +227,7 @@ def test_delayed_messages_and_redelivered_letters_are_named(page, cluster, admin
     send(cluster, "Timers", ["x"] * 25, delay=600)
     visit(page, "/topic?name=Timers")
     dialog = open_dialog(page, "Delete")
-    expect(dialog).to_contain_text("This drops any delayed messages of Timers")
+    expect(dialog).to_contain_text("This drops any delayed or uncommitted messages of Timers")
     expect(dialog).to_contain_text(re.compile("clock loses (at most )?9 unfinished messages"))
 
     loss = "clock loses 9 unfinished messages of %RETRY%clock_Timers."

@@ -7,7 +7,7 @@ from itertools import combinations
 from typing import Any
 
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.local.toxiproxy.api import CUT, DELAY, ApiError, is_own
+from ledgermq.local.toxiproxy.api import CUT, DELAY, TIMEOUT_S, ApiError, is_own
 from ledgermq.tooling import processes
 
 from .layout import TOXIPROXY, Node
@@ -93,17 +93,22 @@ class State:
         return terms[max(terms)] if terms else None
 
 
-def look(cluster: ClusterView, asked: Iterable[Node] | None = None) -> State:
-    """Return the present state, with the status of the brokers in `asked`; by default of all."""
+def look(
+    cluster: ClusterView, asked: Iterable[Node] | None = None, timeout_s: float = TIMEOUT_S
+) -> State:
+    """Return the present state, with the status of the brokers in `asked`; by default of all.
+
+    It has no faults of links if toxiproxy does not respond within `timeout_s`.
+    """
     tables = {node: cluster.status(node) for node in (cluster.brokers if asked is None else asked)}
     nodes = {}
     for node in cluster.nodes:
         pid, table = cluster.pid(node), tables.get(node)
         is_paused = pid is not None and processes.is_paused(pid)
         nodes[node.name] = NodeState(node, pid, is_paused, BrokerStatus(table) if table else None)
-    with suppress(ApiError):  # It is starting or ending.
+    with suppress(ApiError):  # It is starting or ending, or has just been paused.
         if api := cluster.api():
-            return _with_toxics(nodes, cluster, api.proxies())
+            return _with_toxics(nodes, cluster, api.proxies(timeout_s))
     return State(nodes)
 
 

@@ -45,7 +45,8 @@ class ClusterDrill(Drill):
 
     def _state(self) -> DrillState | None:
         cluster = self._cluster()
-        state, addresses = look(cluster, ()), cluster.addresses
+        # The page would be outdated while this waits for a toxiproxy that has just been paused.
+        state, addresses = look(cluster, (), timeout_s=6), cluster.addresses
         # Another cluster may have these ports, as through a tunnel or in a container.
         if all(each.pid is None for each in state.nodes.values()):
             return None

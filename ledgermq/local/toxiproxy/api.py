@@ -22,7 +22,7 @@ CUT, DELAY = "timeout", "latency"
 # The names of ledgermq's toxics begin with it.
 OWN_PREFIX = "ledgermq-"
 # The removal of a toxic waits up to 5 s for each connection whose receiver does not read.
-_TIMEOUT_S = 30.0
+TIMEOUT_S = 30.0
 
 
 def is_own(toxic: Mapping[str, Any]) -> bool:
@@ -49,7 +49,9 @@ class Api:
         """Its address for people, and for toxiproxy-cli."""
         return f"http://{HOST}:{self.port}"
 
-    def call(self, method: str, *path: str, body: object = None) -> Any:
+    def call(
+        self, method: str, *path: str, body: object = None, timeout_s: float = TIMEOUT_S
+    ) -> Any:
         """Return the response to a call, which ignores `http_proxy`.
 
         Raises:
@@ -59,7 +61,7 @@ class Api:
 
         target = "".join(f"/{quote(part, safe='')}" for part in path)
         try:
-            with closing(HTTPConnection(HOST, self.port, timeout=_TIMEOUT_S)) as connection:
+            with closing(HTTPConnection(HOST, self.port, timeout=timeout_s)) as connection:
                 connection.request(method, target, None if body is None else json.dumps(body))
                 response = connection.getresponse()
                 text = response.read().decode(errors="replace")
@@ -69,9 +71,9 @@ class Api:
             raise ApiError(f"toxiproxy at {self.url} does not respond: {e}") from e
         raise ApiError(f"toxiproxy rejects {method} {target}: {text.strip()}", response.status)
 
-    def proxies(self) -> dict[str, dict[str, Any]]:
+    def proxies(self, timeout_s: float = TIMEOUT_S) -> dict[str, dict[str, Any]]:
         """Return all proxies by name, each with its addresses and its toxics."""
-        found: dict[str, dict[str, Any]] = self.call("GET", "proxies")
+        found: dict[str, dict[str, Any]] = self.call("GET", "proxies", timeout_s=timeout_s)
         return found
 
 
