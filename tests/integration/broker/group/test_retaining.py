@@ -8,7 +8,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from ledgermq.broker.retention.room.limits import DiskUse
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from tests.integration.admin.conftest import mqadmin
@@ -109,21 +108,3 @@ async def test_a_leader_whose_disk_alone_needs_room_hands_over(
         new = await group.leader(other_than=old)
         await until(lambda: disk_percents(new.log) == (89, 20))
         assert (await group.send("T"), new.metadata.log_begin) == (3, 0)
-
-
-async def test_a_leader_without_the_working_room_hands_over_to_nearly_full_followers(tmp_path):
-    settings = {"clean_resource_interval_ms": 10, "mapped_file_size_commit_log": 1 << 16}
-    async with Brokers(tmp_path, nodes=3, **settings) as group:
-        await group.create_topic("T")
-        for _ in range(8):
-            await group.send("T", bytes(30_000))
-        old = await group.leader()
-        await until(lambda: len({app.engine.end_pos for app in group.apps.values()}) == 1)
-        gauge = old.engine.gauge
-        for free in 250_000, 105_000:
-            for app in group.apps.values():
-                app.engine.gauge._read = lambda free=free: [DiskUse((1 << 19) - free, free)]
-            await until(lambda: gauge.action.moved and len({d.space for d in gauge.disks}) == 1)
-        await until(lambda: gauge.action.closed)
-        gauge._read = lambda: [DiskUse((1 << 19) - 30_000, 30_000)]
-        await group.leader(other_than=old)

@@ -168,6 +168,20 @@ def test_exempt_retries_leave_the_room_of_sends(free_gib, is_removing, is_taken)
     assert (gauge.exempt_refusal(1 << 20) is None, gauge.refusal()) == (is_taken, None)
 
 
+@pytest.mark.parametrize(
+    ("own_gib", "others_gib", "is_alone"), [(0, 1.4, True), (0.9, 1, False), (1.1, 5, False)]
+)
+def test_a_leader_learns_that_only_its_disk_lacks_the_working_room(own_gib, others_gib, is_alone):
+    def disks(own):
+        return divide(config, [own, *[own._replace(free=int(others_gib * GIB))] * 2]), 2
+
+    config = BrokerConfig()
+    gauge = DiskGauge(config, lambda: [disk(8, own_gib)], lambda: (0, 0), group_disks=disks)
+    gauge.measure()
+    gauge.follow(Action(demands=Demands(GIB)), Unread())
+    assert gauge.lacks_room_alone == is_alone
+
+
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
     gauge, hold = gauge_of(lambda: [disk(100, 30)]), Hold("%DLQ%mail", Strength.UNCLAIMED, 0, 0)
     gauge.follow(Action(closed=frozenset([hold.topic])), Unread([hold]))
