@@ -44,10 +44,11 @@ def group_holds(node: BrokerNode, group: str) -> bool:
 
 
 def is_held(node: BrokerNode, queue: GroupQueue) -> bool:
-    """Whether neither a consumer group nor the topic that it pops has `hold.unread=false`."""
+    """Whether no `hold.unread=false` lets go of the messages that a group reads in a queue."""
     topic = node.metadata.topics.get(queue.topic.removeprefix(f"{RETRY_PREFIX}{queue.group}_"))
-    is_exempt = topic is not None and topic.attributes.get(HOLD_UNREAD) == "false"
-    return not is_exempt and group_holds(node, queue.group)
+    attributes = topic.attributes if topic else {}
+    holds = attributes.get(KEEP_UNREAD_FOR) == queue.group or group_holds(node, queue.group)
+    return holds and attributes.get(HOLD_UNREAD) != "false"
 
 
 async def exempt_muted_groups(node: BrokerNode) -> None:

@@ -304,9 +304,20 @@ async def test_a_retry_without_room_is_popped_again_in_place(broker: Broker, mon
     assert [one.note.offsets for one in popped.invisible()] == [[2, 3, 4]]
 
 
-@pytest.mark.parametrize("holds", [True, False])
-async def test_only_exempt_pops_are_given_up_if_their_copies_do_not_fit(broker, holds) -> None:
-    await ask(broker, topic_request("T", 2, attributes=f"+hold.unread={holds}".lower()))
+@pytest.mark.parametrize(
+    ("of_topic", "of_group", "holds"),
+    [
+        ("+hold.unread=true", "true", True),
+        ("+hold.unread=false", "true", False),
+        ("+hold.unread=true", "false", False),
+        ("+keep.unread.for=CG", "false", True),
+    ],
+)
+async def test_only_exempt_pops_are_given_up_if_their_copies_do_not_fit(
+    broker, of_topic, of_group, holds
+) -> None:
+    await ask(broker, topic_request("T", 2, attributes=of_topic))
+    await ask(broker, group_request("CG", f"+hold.unread={of_group}"))
     await send(broker, range(3))
     await ask(broker, pop_request())
     leader = await leader_of(broker)
