@@ -135,8 +135,8 @@ class Intake:
     ) -> str | None:
         """Why a group's retries or dead letters of so many bytes are refused; None if they are not.
 
-        A worker that fails makes copies without end, so they leave the working room. If that is
-        gone, the holders of the oldest file get the rest.
+        A worker that fails makes copies without end, so they leave the working room. If no disk
+        has it, the holders of the oldest file get the rest; a disk that has it must keep it.
 
         Args:
             topics: those that get further unread bytes; the copy of a retry only replaces it.
@@ -145,7 +145,8 @@ class Intake:
         """
         is_helper = bool(self.action.blocking) and group in self.unread.helpers
         can_carry = self._beyond_work() >= 0
-        is_needed = is_helper and not (can_carry or (may_stall and self.action.carries))
+        has_room = 0 < self.demands.work <= max(self._rooms())
+        is_needed = is_helper and not (self.action.carries and (has_room or may_stall))
         demands = Demands() if is_needed else self.demands
         work, growth = demands.work, demands.growth
         if can_carry and source in self.closed and self.slack() < size + work / 4:
@@ -217,9 +218,12 @@ class Intake:
     @property
     def lacks_room_alone(self) -> bool:
         """Whether another disk has the working room, and this one does not."""
-        work = self.demands.work
-        own, *others = (free - last_bytes(d.size, self._file_bytes) / 2 for d, free in self._free())
+        work, (own, *others) = self.demands.work, self._rooms()
         return own < work and any(free > work * 9 / 8 for free in others)
+
+    def _rooms(self) -> list[float]:
+        """Return what each disk that responds has for copies; this node's is the first."""
+        return [free - last_bytes(disk.size, self._file_bytes) / 2 for disk, free in self._free()]
 
     def slack(self, kind: Append = Append.SEND) -> float:
         """Return the bytes of a kind that this disk, a majority and the `_awaited` disks take."""

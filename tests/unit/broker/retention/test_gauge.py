@@ -26,6 +26,16 @@ def gauge_of(read, log_gib=0, **keys):
     return gauge
 
 
+def group_gauge(own_gib, others_gib):
+    def disks(own):
+        return divide(config, [own, *[own._replace(free=int(others_gib * GIB))] * 2]), 2
+
+    config = BrokerConfig()
+    gauge = DiskGauge(config, lambda: [disk(8, own_gib)], lambda: (0, 0), group_disks=disks)
+    gauge.measure()
+    return gauge
+
+
 def report(config, use):
     return report_of(config, use, DiskLimits.of(config, use), 0)
 
@@ -172,14 +182,18 @@ def test_exempt_retries_leave_the_room_of_sends(free_gib, is_removing, is_taken)
     ("own_gib", "others_gib", "is_alone"), [(0, 1.4, True), (0.9, 1, False), (1.1, 5, False)]
 )
 def test_a_leader_learns_that_only_its_disk_lacks_the_working_room(own_gib, others_gib, is_alone):
-    def disks(own):
-        return divide(config, [own, *[own._replace(free=int(others_gib * GIB))] * 2]), 2
-
-    config = BrokerConfig()
-    gauge = DiskGauge(config, lambda: [disk(8, own_gib)], lambda: (0, 0), group_disks=disks)
-    gauge.measure()
+    gauge = group_gauge(own_gib, others_gib)
     gauge.follow(Action(demands=Demands(GIB)), Unread())
     assert gauge.lacks_room_alone == is_alone
+
+
+@pytest.mark.parametrize(("own_gib", "is_taken"), [(0.9, True), (1.5, False)])
+def test_retries_leave_the_last_disk_that_has_the_working_room(own_gib, is_taken):
+    """The other files of the majority may go again."""
+    gauge, hold = group_gauge(own_gib, 0.5), Hold("Orders", Strength.BACKLOG, 0, 0, 1, {"mail": 1})
+    action = Action(carries=True, blocking=[hold], demands=Demands(GIB, 0, True))
+    gauge.follow(action, Unread([hold], helpers={"mail"}))
+    assert (gauge.retry_refusal("mail", size=1 << 20) is None) == is_taken
 
 
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
