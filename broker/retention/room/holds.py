@@ -155,14 +155,19 @@ def refusal_text(unread: Unread, topic: str, cluster: str, closed: Collection[st
 
     The ways out are those of another `closed` topic if that has taken the room: it is twice as
     large, or it is larger and has the dead letters of a holder, which then cannot reject messages.
+    The retries of its holders are only named, because its own command covers all those groups.
     """
     text = holders_text(unread, topic, cluster)
     sizes = {**unread.sizes, **dict.fromkeys(WAITING_TOPICS, unread.waiting.size)}
-    letters = {DLQ_PREFIX + g for hold in unread.holds if hold.topic == topic for g in hold.groups}
+    groups = {group for hold in unread.holds if hold.topic == topic for group in hold.groups}
+    letters = {DLQ_PREFIX + group for group in groups}
+    retries = {f"{RETRY_PREFIX}{group}{end}" for group in groups for end in ("", f"_{topic}")}
     own = sizes.get(topic, 0)
     larger = [n for n in closed if sizes.get(n, 0) > (own if n in letters else 2 * own)]
-    if largest := max(sorted(larger), key=sizes.__getitem__, default=""):
-        text = f"{text.partition('. ')[0]}, and {holders_text(unread, largest, cluster)}"
+    if largest := max(sorted(larger), key=lambda n: (n not in retries, sizes[n]), default=""):
+        other = holders_text(unread, largest, cluster)
+        first, last = (other, text) if largest in retries else (text, other)
+        text = f"{first.partition('. ')[0]}, and {last}"
     return f"the broker's disk needs room, but {text}"
 
 

@@ -196,6 +196,16 @@ def test_retries_leave_the_last_disk_that_has_the_working_room(own_gib, is_taken
     assert (gauge.retry_refusal("mail", size=1 << 20) is None) == is_taken
 
 
+def test_a_refusal_names_the_retries_of_two_groups_and_ends_with_one_command():
+    sizes, both = {"Orders": GIB, "%RETRY%mail": 30 * GIB}, {"mail": 5, "audit": 5}
+    holds = [Hold("Orders", Strength.BACKLOG, 0, 0, 5, both)]
+    holds.append(Hold("%RETRY%mail", Strength.BACKLOG, 0, 0, 150, {"mail": 150}))
+    gauge = gauge_of(lambda: [disk(100, 30)])
+    gauge.follow(Action(closed=frozenset(sizes)), Unread(holds, sizes))
+    assert "150 unread messages of %RETRY%mail" in (refusal := gauge.topic_refusal("Orders"))
+    assert refusal.endswith("-t Orders -a +hold.unread=false")
+
+
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
     gauge, hold = gauge_of(lambda: [disk(100, 30)]), Hold("%DLQ%mail", Strength.UNCLAIMED, 0, 0)
     gauge.follow(Action(closed=frozenset([hold.topic])), Unread([hold]))
