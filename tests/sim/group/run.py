@@ -305,9 +305,11 @@ class Run:
             )
             if leader() is not None:
                 return
+            if self._running() != running:
+                continue
             if self.operator.free_needed_disk():
                 last_us = world.now_us + CONVERGE_US
-            elif self._running() == running and not self._awaits_stopping_node():
+            elif not self._awaits_stopping_node():
                 break
         raise ViolationError("leader_soon", f"no leader: {self._state()}")
 
