@@ -77,10 +77,11 @@ def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]
     notes = rationed if demands.is_rationed else 0
     sends = max(limits.full + demands.reserved, kept + work * 11 / 8)
     copies = max((3 * limits.copies + limits.full) / 4, kept + work * 10 / 8)
+    if demands.is_jammed:
+        copies = min(rationed, copies)
     return {
         Append.SEND: sends + demands.growth,  # 10%
-        Append.COPY: (min(rationed, copies) if demands.is_jammed else copies)
-        + demands.growth,  # 4%
+        Append.COPY: copies + demands.growth,  # 4%
         Append.NOTE: max(notes, last / 2),  # 2%
         Append.RELEASE: max(notes and limits.copies / 2, last / 2),  # 1%
         Append.RESCUE: last / 2,

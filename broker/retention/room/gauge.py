@@ -21,7 +21,8 @@ from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
 
 from .admission import CLEANING_ROOM, last_bytes
 from .disks import Measured
-from .intake import GroupDisks, Intake
+from .free_room import GroupDisks
+from .intake import Intake
 from .limits import DiskLimits, DiskUse, bytes_text
 from .neighbours import Neighbour
 from .pacer import Pacer
