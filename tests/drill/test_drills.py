@@ -81,7 +81,7 @@ def test_the_drills_of_the_readme_lose_nothing(drills: FastTry) -> None:
         said = drills("latency", "leader", "100ms").stdout
         assert 200 <= int(re.search(r"A send takes (\d+) ms", said)[1]) < 600, said
         said = drills("latency", "leader", "60s").stdout
-        assert int(re.search(r"No send was .* A send takes (\d+) ms", said)[1]) < 200, said
+        assert re.search(r"No send was .* A send takes 1?\d?\d ms", said), said
         drills("heal")
         paused = re.match(r"Paused (n\d)", said := drills("pause", "leader").stdout)[1]
         assert re.search(EFFECT, said)
