@@ -80,6 +80,7 @@ def test_the_drills_of_the_readme_lose_nothing(drills: FastTry) -> None:
 
         said = drills("latency", "leader", "100ms").stdout
         assert 200 <= int(re.search(r"A send takes (\d+) ms", said)[1]) < 600, said
+        drills("heal")  # a slow leader soon hands over, and its links would then slow the next one
         said = drills("latency", "leader", "60s").stdout
         assert re.search(r"No send was .* A send takes 1?\d?\d ms", said), said
         drills("heal")
