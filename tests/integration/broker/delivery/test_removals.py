@@ -18,6 +18,7 @@ from tests.integration.broker.retention.removals import (
     ask,
     leader_of,
     limit_disk,
+    remove_files,
     set_disk,
 )
 from tests.support import until
@@ -27,7 +28,7 @@ from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 
 from .test_delivery import delays, now_ms, recall
-from .test_transactions import COMMIT, producing
+from .test_transactions import COMMIT, ROLLBACK, producing
 from .test_unread import KEEP, create
 
 
@@ -166,6 +167,21 @@ async def test_half_messages_reserve_room_before_a_round_reads_them(tmp_path: Pa
         assert await producer.end(broker.app, halves[0], COMMIT) == 0
         waiting = await broker.app.delivery.transactions.waiting_queue()
         assert waiting.earlier + len(halves) - waiting.first == 2
+
+
+@pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
+async def test_a_sender_ends_its_transaction_after_the_removal_of_its_file(tmp_path, kind):
+    async with kind(tmp_path, **SETTINGS) as broker, producing() as producer:
+        app = await leader_of(broker)
+        await create(broker, app, "T", KEEP)
+        kept, dropped = [await producer.half(app, body) for body in (b"kept", b"dropped")]
+        await remove_files(broker)
+        assert await producer.end(app, dropped | {"msgId": "of another store"}, COMMIT) == 1
+        assert await producer.end(app, dropped | {"producerGroup": "other"}, COMMIT) == 1
+        assert await producer.end(app, dropped, ROLLBACK) == 0
+        assert [await producer.end(app, kept, COMMIT) for _ in range(2)] == [0, 1]
+        assert await producer.end(app, dropped, COMMIT) == 1
+        assert [m.body for m in await pop_all(broker, app)] == [b"kept"]
 
 
 async def test_commit_on_a_full_disk_is_rejected_like_a_send(tmp_path: Path) -> None:
