@@ -47,11 +47,16 @@ def report(event: str, step: str, **fields: Any) -> None:
     sys.stdout.flush()
 
 
+def text_of(message: Message) -> str:
+    """Return the body without the padding that follows a zero byte."""
+    return message.body.partition(b"\0")[0].decode()
+
+
 def report_received(step: str, message: Message) -> None:
     report(
         "received",
         step,
-        body=message.body.decode(),
+        body=text_of(message),
         attempt=message.delivery_attempt,
         group=message.message_group,
         tag=message.tag,
@@ -80,7 +85,7 @@ class Listener(MessageListener):
         resumed.wait()
         report_received(self.label, message)
         time.sleep(self.pause_s)
-        body = message.body.decode()
+        body = text_of(message)
         report("handled", self.label, body=body)
         # Not by `delivery_attempt`: it stays 1 in a group that reads in order.
         if body == "dead" or (body == "refused" and body not in self.refused):
@@ -143,7 +148,7 @@ def going_on(label: str) -> Iterator[None]:
 
 def take(consumer: SimpleConsumer, label: str, message: Message) -> None:
     report_received(label, message)
-    body = message.body.decode()
+    body = text_of(message)
     if body == "forgotten":
         return
     if body == "hidden":

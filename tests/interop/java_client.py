@@ -37,21 +37,25 @@ class Report:
     """A driver's output: one event per line; other lines are kept as text.
 
     Attributes:
-        output: all of it.
         events: the events in order.
         dialled: remote ports the client was connected to (Linux; empty elsewhere).
     """
 
     def __init__(self, output: str, dialled: Iterable[int] = ()) -> None:
-        self.output = ""
+        self._lines: list[str] = []
         self.dialled = frozenset(dialled)
         self.events: list[Event] = []
         for line in output.splitlines(keepends=True):
             self.add(line)
 
+    @property
+    def output(self) -> str:
+        """All of it."""
+        return "".join(self._lines)
+
     def add(self, line: str) -> None:
         """Add a line."""
-        self.output += line
+        self._lines.append(line)
         if line.startswith('{"event":'):
             self.events.append(json.loads(line))
 

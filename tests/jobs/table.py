@@ -55,6 +55,7 @@ _ALONE = {
     "tests/interop/relay/test_cost.py",
     "tests/interop/relay/test_drill.py",
     "tests/interop/test_java_failover.py",
+    "tests/interop/test_large_disks.py",
     "tests/chaos/test_silent_hosts.py",
     "tests/drill/test_raft_outages.py",
     *(
@@ -92,6 +93,7 @@ _INPUTS = {
     f"{_GUEST}test_power": (_GUEST, "dledger/store/", "broker/standalone/", "ledgermq/base/flush"),
     _GUEST: (_GUEST, *_DEPLOYED),
     "tests/drill/kubernetes/": ("tests/drill/kubernetes/", *_DEPLOYED),
+    "tests/interop/test_large_disks": ("tests/interop/test_large_disks", "broker/retention/"),
     "tests/drill/production/test_changes": _APPLIED,
     "tests/drill/production/test_members": _APPLIED,
 }

@@ -49,6 +49,24 @@ def small_disk(folder: Path, size: int) -> Iterator[None]:
         subprocess.run(["umount", "-l", str(folder)], check=True)
 
 
+@contextmanager
+def large_disk(folder: Path, size: int) -> Iterator[None]:
+    """Like `small_disk`, but with ext4 in a file beside the folder."""
+    folder.mkdir()
+    image = folder.with_suffix(".ext4")
+    subprocess.run(["mkfs.ext4", "-q", image, f"{size >> 10}k"], check=True)
+    try:
+        mount = ["mount", "-o", "loop", image, folder]
+        if os.geteuid() or subprocess.run(mount, check=False).returncode:
+            pytest.skip("needs the right to mount a disk")
+        try:
+            yield
+        finally:
+            subprocess.run(["umount", "-l", folder], check=True)
+    finally:
+        image.unlink()
+
+
 def disk_at(used_ratio: float, size: int = 1_000_000_000) -> list[DiskUse]:
     """A result of `read_disks`."""
     used = round(used_ratio * size)

@@ -11,7 +11,8 @@ import org.apache.rocketmq.common.message.MessageExt;
  * A push consumer with an orderly listener, until the step is stopped. It refuses every tenth message of a queue the
  * first time.
  *
- * <p>Options: topic; group; assigned=broker (5.x: the broker assigns the queues, not the clients).
+ * <p>Options: topic; group; assigned=broker (5.x: the broker assigns the queues, not the clients); refuses=no;
+ * bodies=no (events omit them); seconds (the longest run, 120 by default).
  */
 final class Orderly {
     private Orderly() {
@@ -28,10 +29,11 @@ final class Orderly {
         consumer.setInstanceName(step.instance());
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(step.text("topic"), "*");
+        boolean refuses = !step.text("refuses", "").equals("no");
         consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
             for (MessageExt message : messages) {
                 Pushed.received(step, message);
-                if (message.getQueueOffset() % 10 == 0 && message.getReconsumeTimes() == 0) {
+                if (refuses && message.getQueueOffset() % 10 == 0 && message.getReconsumeTimes() == 0) {
                     return ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT;
                 }
             }
@@ -39,7 +41,7 @@ final class Orderly {
         });
         consumer.start();
         Report.event("started", step.label);
-        step.over.await(120, TimeUnit.SECONDS);
+        step.over.await(step.number("seconds", 120), TimeUnit.SECONDS);
         consumer.shutdown();
     }
 }

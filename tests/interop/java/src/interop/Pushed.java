@@ -65,7 +65,8 @@ final class Pushed {
 
     static void received(Step step, MessageExt message) {
         Report.event("received", step.label,
-            "body", new String(message.getBody(), StandardCharsets.UTF_8),
+            "body", step.text("bodies", "").equals("no")
+                ? null : new String(message.getBody(), StandardCharsets.UTF_8),
             "topic", message.getTopic(),
             "tags", message.getTags(),
             "keys", message.getKeys(),
