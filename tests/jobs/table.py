@@ -56,6 +56,7 @@ _ALONE = {
     "tests/interop/relay/test_drill.py",
     "tests/interop/test_java_failover.py",
     "tests/interop/test_large_disks.py",
+    "tests/chaos/test_fast_writers.py",
     "tests/chaos/test_silent_hosts.py",
     "tests/drill/test_raft_outages.py",
     *(

@@ -1,4 +1,4 @@
-"""Slows senders while unread messages are carried, by delaying the responses to their sends.
+"""Slows senders while a disk needs room, by delaying the responses to their sends.
 
 The sends are stored at once, so their order and their errors stay the same.
 """
