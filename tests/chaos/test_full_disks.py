@@ -199,6 +199,20 @@ async def test_delayed_messages_fill_the_disk_and_drain(tmp_path, nodes, forcibl
         await drain(cluster, "Tasks", await fill(cluster, "Tasks", size, deliver_at=due), kind)
 
 
+async def test_a_new_leader_leaves_room_for_the_waiting_messages(tmp_path):
+    """The senders are ready before its first survey, and no file may go."""
+    with brokers(tmp_path, 3, [10] * 3, cleanFileForciblyEnable=False) as cluster:
+        await create(cluster, "Tasks")
+        due = datetime.now(UTC) + timedelta(seconds=25)
+        sent = await fill(cluster, "Tasks", 8000, deliver_at=due)
+        leader = cluster.leader()
+        more = asyncio.gather(*(fill(cluster, "Tasks", 8000, deliver_at=due) for _ in range(8)))
+        await asyncio.sleep(0.5)
+        await asyncio.to_thread(cluster.terminate, leader)
+        assert sum(map(len, await more)) < len(sent) / 8
+        await drain(cluster, "Tasks", sent, Consumer)
+
+
 @both
 @pytest.mark.parametrize("size", [20, 8000])
 async def test_unread_messages_fill_the_disk_and_drain(tmp_path, nodes, size):
