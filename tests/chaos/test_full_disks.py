@@ -65,7 +65,9 @@ def used(cluster, without=None):
 
 def has_equal_logs(cluster):
     replies = (ask(n.address, request(RequestCode.GET_BROKER_RUNTIME_INFO)) for n in cluster.nodes)
-    return len({json.loads(reply.body)["table"]["commitLogMaxOffset"] for reply in replies}) == 1
+    with suppress(ConnectionRefusedError):  # a node may still be starting
+        return len({json.loads(r.body)["table"]["commitLogMaxOffset"] for r in replies}) == 1
+    return False
 
 
 def last_snapshot(node):
