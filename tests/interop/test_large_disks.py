@@ -1,6 +1,7 @@
 """A large backlog outlasts heavy traffic and killed leaders, on ext4 with the default files.
 
-It needs 36 GiB in the temporary folder. `LEDGERMQ_DISK_DIVISOR=8` shrinks the disks and the files.
+It takes about 40 minutes, and 36 GiB in the temporary folder. `LEDGERMQ_DISK_DIVISOR=12` shrinks
+the disks and the files.
 """
 
 import asyncio

@@ -18,8 +18,8 @@ from .results import Outcome
 
 # Three times a job's normal maximum, because the machine may be busy.
 HANG_S = 1800
-# A job of low priority gets almost no CPU time while the machine is busy.
-_STARVED = 5
+# The factor for jobs that are not regular, and for those that a busy machine gives no CPU time.
+_LONG = 5
 _CLEAN_UP_S = 30
 _POLL_S = 0.1
 # In a command: the file for pytest's report.
@@ -73,7 +73,8 @@ class _Process:
         """Return the outcome once the job has ended or hangs."""
         before_s = _children_cpu_s()
         code, seconds = self._process.poll(), time.monotonic() - self._started_s
-        if code is None and seconds < HANG_S * (_STARVED if self.job.load is Load.COMPUTES else 1):
+        is_long = self.job.inputs or self.job.load is Load.COMPUTES
+        if code is None and seconds < HANG_S * (_LONG if is_long else 1):
             return None
         self.stop()
         if code in {0, EXIT_NOT_RUN} or not any(Path(self._folder).glob("*")):
