@@ -47,16 +47,11 @@ def report(event: str, step: str, **fields: Any) -> None:
     sys.stdout.flush()
 
 
-def text_of(message: Message) -> str:
-    """Return the body without the padding that follows a zero byte."""
-    return message.body.partition(b"\0")[0].decode()
-
-
 def report_received(step: str, message: Message) -> None:
     report(
         "received",
         step,
-        body=text_of(message),
+        body=message.body.decode(),
         attempt=message.delivery_attempt,
         group=message.message_group,
         tag=message.tag,
@@ -85,7 +80,7 @@ class Listener(MessageListener):
         resumed.wait()
         report_received(self.label, message)
         time.sleep(self.pause_s)
-        body = text_of(message)
+        body = message.body.decode()
         report("handled", self.label, body=body)
         # Not by `delivery_attempt`: it stays 1 in a group that reads in order.
         if body == "dead" or (body == "refused" and body not in self.refused):
@@ -148,7 +143,7 @@ def going_on(label: str) -> Iterator[None]:
 
 def take(consumer: SimpleConsumer, label: str, message: Message) -> None:
     report_received(label, message)
-    body = text_of(message)
+    body = message.body.decode()
     if body == "forgotten":
         return
     if body == "hidden":

@@ -1,6 +1,6 @@
 """A large backlog outlasts heavy traffic and killed leaders, on ext4 with the default files.
 
-It takes about 40 minutes, and 36 GiB in the temporary folder. `LEDGERMQ_DISK_DIVISOR=12` shrinks
+It takes about 50 minutes, and 36 GiB in the temporary folder. `LEDGERMQ_DISK_DIVISOR=12` shrinks
 the disks and the files.
 """
 
@@ -22,13 +22,13 @@ from tests.support import until
 from tests.support.cluster import Cluster
 from tests.support.disks import large_disk
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(5400)]
 
 DIVISOR = int(os.environ.get("LEDGERMQ_DISK_DIVISOR", "1"))
 DISK_BYTES = (12 << 30) // DIVISOR
 CONF = {"mappedFileSizeCommitLog": str((1 << 30) // DIVISOR)} if DIVISOR > 1 else {}
 PADDING = b"\0" + os.urandom(50_000)
-KEYS, SENDERS = 32, 64
+KEYS, QUEUES, SENDERS = 32, 4, 64
 PER_KEY = int(0.4 * DISK_BYTES / len(PADDING) / KEYS)
 GROUPS = "java", "grpc", "python"
 
@@ -96,11 +96,12 @@ async def check_consumers(cluster, folder):
 
     with (
         java_client("5.3.3", cluster, folder).session() as java,
-        grpc_client("python", cluster.add_proxy().address, folder / "grpc") as grpc,
+        grpc_client("go", cluster.add_proxy().address, folder / "grpc") as grpc,
     ):
         java.begin("orderly,topic=Orders,group=java,refuses=no,bodies=no,seconds=1800")
         assert await is_in_order(lambda: [e["keys"] for e in java.report.of("received", "orderly")])
-        grpc.begin("receive,topic=Orders,group=grpc")
+        for _ in range(QUEUES):  # each consumer waits for the commit of each ack
+            grpc.begin("receive,topic=Orders,group=grpc")
         assert await is_in_order(lambda: [e["key"] for e in grpc.report.of("received", "receive")])
     async with Consumer("python", "Orders", cluster.name_server, ordered=True) as consumer:
         work = asyncio.create_task(consumer.run(handle))
@@ -118,7 +119,7 @@ async def test_a_backlog_outlasts_three_times_its_disk(jdk, tmp_path):
         stack.enter_context(cluster)
         async with Admin(cluster.name_server) as admin:
             for topic in ("Orders", "Clicks"):
-                await admin.create_topic(topic, queues=4)
+                await admin.create_topic(topic, queues=QUEUES)
         for group in GROUPS:
             async with SimpleConsumer(group, "Orders", cluster.name_server, start="earliest"):
                 pass

@@ -65,7 +65,7 @@ func (s step) wanted() map[string]*rmq.FilterExpression {
 
 // received reports a message; it returns its body, and whether this delivery is refused.
 func (s step) received(m *rmq.MessageView) (string, bool) {
-	body := string(m.GetBody())
+	body, _, _ := strings.Cut(string(m.GetBody()), "\x00") // the rest is padding
 	s.report("received", fields{
 		"body": body, "attempt": m.GetDeliveryAttempt(), "group": m.GetMessageGroup(),
 		"tag": m.GetTag(), "key": strings.Join(m.GetKeys(), " "), "number": m.GetProperties()["number"],
