@@ -237,11 +237,12 @@ async def crash(app: StandaloneApp) -> None:
     if copies.server is not None:
         copies.server._master.copies.held.clear()  # `close` must not wait for slaves
     await copies.close()
-    await kill_master(master)
+    master.node.halt("crashed")
     for task in app.registrar._tasks.values():
         task.cancel()
     await asyncio.gather(*app.registrar._tasks.values(), return_exceptions=True)
-    await cut_connections(app)
+    await cut_connections(app)  # first, or a request would reach an engine without files
+    await kill_master(master)
 
 
 async def kill_master(master: StandaloneEngine) -> None:
