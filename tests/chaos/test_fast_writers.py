@@ -1,5 +1,7 @@
 """Senders that fill a small disk faster than its files go. It needs the machine for itself."""
 
+# mypy: allow-untyped-defs, allow-untyped-calls, no-check-untyped-defs
+
 import asyncio
 import time
 

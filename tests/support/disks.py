@@ -56,7 +56,7 @@ def large_disk(folder: Path, size: int) -> Iterator[None]:
     image = folder.with_suffix(".ext4")
     subprocess.run(["mkfs.ext4", "-q", image, f"{size >> 10}k"], check=True)
     try:
-        mount = ["mount", "-o", "loop", image, folder]
+        mount = ["mount", "-o", "loop", str(image), str(folder)]
         if os.geteuid() or subprocess.run(mount, check=False).returncode:
             pytest.skip("needs the right to mount a disk")
         try:
