@@ -7,6 +7,8 @@ TOLERANCE_MS = 500
 _OUTAGE_MS = 1200
 # A leader that works for less than this between two faults may end without a report.
 _BRIEF_MS = 600
+# The page shows whole seconds, and may date an outage's end a little after the sender does.
+_LATEST_MS = 500 + 100
 
 
 def check_outages(acks_ms: list[int], shown: list[tuple[int, int | None]]) -> None:
@@ -20,7 +22,7 @@ def check_outages(acks_ms: list[int], shown: list[tuple[int, int | None]]) -> No
             episodes[-1].append((begin_ms, end_ms))
     for pauses in episodes:
         begin_ms, end_ms = pauses[0][0], pauses[-1][1]
-        own = [one for one in shown if begin_ms < one[0] <= end_ms + TOLERANCE_MS]
+        own = [one for one in shown if begin_ms < one[0] <= end_ms + _LATEST_MS]
         shown = [one for one in shown if one not in own]
         assert all(length_ms is not None for _, length_ms in own), (pauses, own)
         total_ms = sum(length_ms or 0 for _, length_ms in own)
