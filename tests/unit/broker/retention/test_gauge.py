@@ -112,6 +112,7 @@ def test_disk_use_is_that_of_the_fullest_disk_and_includes_roots_reserve(tmp_pat
             Demands(8 * GIB, 0, True), (11.032, 10.032, 9.032, 1), id="a large working room"
         ),
         pytest.param(Demands(0, 20 * GIB), (30, 4, 1 / 32, 1 / 32), id="room for a drain"),
+        pytest.param(Demands(is_jammed=True), (10, 2 + 1 / 16, 1 / 32, 1 / 32), id="a jam"),
     ],
 )
 def test_a_filling_disk_stops_the_appends_first_that_help_least(demands, lowest_free_gib):
