@@ -79,7 +79,7 @@ class DiskGauge(Intake):
 
     Attributes:
         neighbours: see `Measurements`.
-        spare_bytes: the size of the spare file, which causes no removal.
+        spare_bytes: the size of the spare file.
         step_bytes, due_pos: the growth of the log until the next measurement, and its end then.
         judged_pos: an append that ends there or later must be followed by `judge`.
         unfreed: what the removals since the disk last had room have not freed.
@@ -173,6 +173,11 @@ class DiskGauge(Intake):
             return [use.unused for use in self._read()]
         return []
 
+    @property
+    def _ignored_bytes(self) -> int:
+        """The part of the spare file that causes no removal; the disk may have shrunk since."""
+        return min(self.spare_bytes, self.last_bytes)
+
     def measure(self) -> None:
         """Measure the disks; when that fails, the last values stay."""
         # A thread frees the space of a removed file. First count the files, then what is freed.
@@ -181,7 +186,7 @@ class DiskGauge(Intake):
         try:
             found = [(use, DiskLimits.of(self._config, use)) for use in self._read()]
             self.use, limits = max(found, key=lambda one: one[1].full / max(one[0].free, 1))
-            self.limits = limits._replace(forced=limits.forced - self.spare_bytes)
+            self.limits = limits._replace(forced=limits.forced - self._ignored_bytes)
         except OSError as e:
             log.warning("cannot measure the use of the disk: %s", e)
         self._follow_removals(freed, self.use.unused - before)
@@ -189,7 +194,7 @@ class DiskGauge(Intake):
         bounds = max(begin_pos - emptying, 0), end_pos
         unfreed = self.unfreed.size, self.unfreed.is_futile
         self.measured = Measured(
-            use.size, use.free, use.device, *bounds, *unfreed, self.spare_bytes
+            use.size, use.free, use.device, *bounds, *unfreed, self._ignored_bytes
         )
         self.judge()
         for listener in self.listeners:

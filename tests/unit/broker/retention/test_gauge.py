@@ -232,3 +232,14 @@ def test_removal_that_only_refills_the_reserve_of_root_is_not_futile(
         usage = usage._replace(used=990 << 20)
     gauge.measure()
     assert gauge.unfreed.still_needed(gauge.excess) == gauge.excess > 0
+
+
+def test_removals_precede_refusals_on_a_disk_that_has_shrunk():
+    uses = [disk(100, 99)]
+    gauge = gauge_of(lambda: uses)
+    gauge.spare_bytes = gauge.last_bytes
+    uses[0] = disk(1, 0.125)
+    gauge.measure()
+    [(margin, gap)] = gauge.margins()
+    assert gauge.state == "removing"
+    assert 0 < margin < gap
