@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor
 from typing import override
 
@@ -37,8 +37,13 @@ class StandaloneSource(RecordSource):
         dispatcher: StandaloneDispatcher,
         threads: Executor,
         reads: ReadsUnderWay,
+        trim_bounds: Callable[[], Awaitable[None]],
     ) -> None:
-        """Read the records that `dispatcher` has applied; `reads` counts reads in threads."""
+        """Read the records that `dispatcher` has applied; `reads` counts reads in threads.
+
+        `trim_bounds` lets all queues begin where the log does.
+        """
+        self._trim_bounds = trim_bounds
         self._log = commit_log
         self._dispatcher = dispatcher
         self._queues: ConsumeQueues = dispatcher.queues
@@ -74,7 +79,7 @@ class StandaloneSource(RecordSource):
     async def verify_unit(self, unit: Unit, offset: int, check: RecordCheck) -> bool:
         pos = unit.physical_offset
         if 0 <= pos < self._log.begin_pos:
-            # Removed a moment ago; its queue unit is removed next.
+            await self._trim_bounds()  # the reader then sees that the message has been removed
             raise PeerError(ResponseCode.SYSTEM_ERROR, "the message was removed; try again")
         if not 0 <= pos < self._dispatcher.applied:
             return False

@@ -6,11 +6,13 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.standalone.source import StandaloneSource
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_record
 from ledgermq.remoting.message.ids import host_offset_msg_id, pack_host
+from tests.support import until
 from tests.support.requests import pull_request
 from tests.support.standalone import StandaloneBroker
 
@@ -173,11 +175,19 @@ async def test_message_removed_during_pull_is_not_damage(tmp_path: Path) -> None
         log = broker.master._log
         (broker.folder / "commitlog" / f"{0:020d}").unlink()
         log.drop_below(SEGMENT_BYTES)
-        reply = await pull_one(broker, 3)
-        assert reply.code == 1
-        assert "removed; try again" in reply.remark
+        assert (await pull_one(broker, 3)).code == 21
         assert not broker.app.failed.done()
         assert not source_of(broker)._damage
-        await broker.master._keeper.trim()
-        assert (await pull_one(broker, 3)).code == 21
+
+
+async def test_a_search_by_time_goes_on_after_a_removal(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        places = await with_messages(broker)
+        reader, last = broker.app.reader, len(places) - 1
+        sent_ms = wall_ms()
+        await until(lambda: wall_ms() > sent_ms, what="the next millisecond")
+        await broker.send("T", b"later")
+        broker.master._log.drop_below(places[last] // SEGMENT_BYTES * SEGMENT_BYTES)
+        assert await reader.offset_by_time("T", 0, sent_ms + 1, False) == last + 1
+        assert last // 2 < reader.min_offset("T", 0) < last
         assert not broker.app.failed.done()
