@@ -104,7 +104,7 @@ def cannot_listen(host: str, port: int, error: OSError) -> CallerError:
 async def stop_listening(servers: list[Listener]) -> None:
     """Close the servers and remove them from the list; their open connections stay.
 
-    Python 3.11 leaks a connection if the server closes in the loop iteration after the accept. So
+    asyncio leaks a connection if the server closes in the loop iteration after the accept. So
     the servers stop accepting, and close some iterations later: when the last connection is known
     to its protocol, and a task that serves it has started.
     """

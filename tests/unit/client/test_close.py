@@ -139,7 +139,6 @@ class TestConsumer:
                 await asking
 
     async def test_manual_iteration_with_timeouts_commits_all_but_the_last_message(self, cluster):
-        """Before Python 3.12, `wait_for` awaits the message in a separate task."""
         fill(cluster, 3)
         async with consumer(cluster) as c:
             messages = aiter(c)

@@ -375,7 +375,7 @@ async def test_text_of_unidentified_peer_is_one_short_log_line(
     assert len(message) < 600
 
 
-# asyncio before 3.12 forgets to close the socket.
+# asyncio forgets to close the socket.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("turns", range(5))
 async def test_peer_may_connect_during_close(turns: int) -> None:
