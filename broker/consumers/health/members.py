@@ -25,6 +25,8 @@ _LONG_BYTES: Final = 8 << 10
 _MAX_BYTES: Final = 256 << 10
 # A Go handler that fails without a pause is between two deliveries in about one report of five.
 _GO_SAMPLES: Final = 30
+# Only these properties tell two processes with one id from two connections of one process.
+_OF_PROCESS: Final = "PROP_CONSUMER_START_TIMESTAMP", "PROP_CLIENT_VERSION"
 
 
 async def ask_members(
@@ -40,14 +42,14 @@ async def ask_members(
     found = await asyncio.gather(*(_report_of(*one, group, turn) for one in asked))
     # A client has two connections if it dials the group address and the node's own.
     members = {
-        (m.client_id, m.info.properties.get("PROP_CONSUMER_START_TIMESTAMP")): m
+        (m.client_id, *map(m.info.properties.get, _OF_PROCESS)): m
         for m in found
         if m.info is not None
     }
     others = {client_id: MemberFacts(client_id) for client_id in clients.consumer_ids(group)}
     # Of two connections with one id, one that has responded replaces a silent one.
     others |= {m.client_id: m for m in sorted(found, key=lambda m: not m.is_silent)}
-    for client_id, _ in members:
+    for client_id, *_ in members:
         others.pop(client_id, None)
     # A connection without a report may be a second process with the id of a member.
     others |= {m.client_id: m for m in found if m.may_report_later}

@@ -16,13 +16,14 @@ from ledgermq.remoting.command import response
 class GoMember:
     """Sends these reports about its queue, and then repeats the last; None is an empty one."""
 
-    def __init__(self, *states: ProcessQueueInfo | None) -> None:
+    def __init__(self, *states: ProcessQueueInfo | None, **properties: str) -> None:
+        self._properties = properties
         self._states = chain(states, repeat(states[-1]))
 
     async def request(self, _command, _timeout_ms):
         state = next(self._states)
-        body = ConsumerRunningInfo(mq_table={MessageQueue(): state}).encode() if state else b""
-        return response(0, body=body)
+        info = ConsumerRunningInfo(mq_table={MessageQueue(): state}, properties=self._properties)
+        return response(0, body=info.encode() if state else b"")
 
 
 async def ask(*members: GoMember):
@@ -50,3 +51,10 @@ async def test_go_is_asked_until_its_ordered_handler_returns(later, kept) -> Non
 async def test_the_report_of_a_twin_does_not_replace_an_empty_one() -> None:
     members = await ask(GoMember(DONE), GoMember(None))
     assert [member.may_report_later for member in members] == [False, True]
+
+
+@pytest.mark.parametrize(("start", "version", "count"), [(1, "a", 1), (2, "a", 2), (1, "b", 2)])
+async def test_twins_differ_in_their_start_or_their_version(start, version, count) -> None:
+    first = GoMember(DONE, PROP_CONSUMER_START_TIMESTAMP="1", PROP_CLIENT_VERSION="a")
+    second = GoMember(DONE, PROP_CONSUMER_START_TIMESTAMP=str(start), PROP_CLIENT_VERSION=version)
+    assert len(await ask(first, second)) == count
