@@ -17,6 +17,7 @@ class Manual(Enum):
     DEAD_LETTERS = "reference/consumer-health.md", "recent messages, most became dead letters"
     ORDERED_TO_POPS = "reference/clients.md", "hands pops only the offset of its slowest key"
     LOST_NOTE = "reference/recovery.md", "repeated if the leader changes during the hand-over"
+    LOST_LOOK = "reference/clients.md", "unless the leader changes first; pops too"
     OTHER_READER = "reference/recovery.md", "or if another kind of consumer follows"
     POLLED_QUEUE_MOVES = "reference/python-clients.md", "to or from it repeats its uncommitted"
     NO_RETRIES = "reference/clients.md", "read no retries; these stay in the lag"

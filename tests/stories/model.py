@@ -296,6 +296,10 @@ class Model:
         if is_noted and (fault.step.verb, fault.step.name) == ("peek", group):
             return Manual.OTHER_READER
         is_failover = fault.step.verb in FAULTS and fault.step.name == "leader"
+        steps = (e.step for e in self.events if handled_s < e.end_s < fault.begin_s)
+        is_peeked = any((step.verb, step.name) == ("peek", group) for step in steps)
+        if is_failover and is_peeked and self.story.groups[group].order == "key":
+            return Manual.LOST_LOOK
         return Manual.LOST_NOTE if is_noted and is_failover else None
 
     def _may_repeat(self, group: str, step: Step, members: list[Step]) -> Manual | None:
