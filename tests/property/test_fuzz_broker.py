@@ -93,7 +93,7 @@ async def still_well(group: Brokers) -> None:
         assert connection._decoder.splitter.received_bytes == 0 or connection.remote != "good"
     assert app.gate._held_bytes == 0 or app.gate.holding
     assert len(app.gate._held) <= LEFT_OVER
-    assert app.node.pending_count == 0
+    await until(lambda: app.node.pending_count == 0, what="the broker's own appends")
 
 
 @profiles(40, 3000)
