@@ -359,7 +359,7 @@ async def test_a_whole_cluster_has_no_finding_until_a_name_server_dies(tmp_path)
         whole = await mqadmin("doctor", "-n", where, "-t", "T")
         broken = await mqadmin("doctor", "-n", f"{where};127.0.0.1:{dead}", "--json")
 
-    verdict, note = whole.out.splitlines()
+    verdict, note = (line for line in whole.out.splitlines() if "no C extensions" not in line)
     assert (whole.code, verdict, "was founded" in note) == (0, "No problem found.", True)
     assert broken.code == 1
     [finding] = broken.json
