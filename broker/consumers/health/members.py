@@ -49,8 +49,8 @@ async def ask_members(
     others = {client_id: MemberFacts(client_id) for client_id in clients.consumer_ids(group)}
     # Of two connections with one id, one that has responded replaces a silent one.
     others |= {m.client_id: m for m in sorted(found, key=lambda m: not m.is_silent)}
-    for client_id, *_ in members:
-        others.pop(client_id, None)
+    for member in members.values():
+        others.pop(member.client_id, None)
     # A connection without a report may be a second process with the id of a member.
     others |= {m.client_id: m for m in found if m.may_report_later}
     return [*members.values(), *others.values()]
