@@ -7,6 +7,7 @@ import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -41,6 +42,12 @@ final class Loop {
     }
 
     private void run() throws Exception {
+        // A cold JVM on a busy machine needs longer than a send's timeout to decode its first route.
+        try {
+            producer.fetchPublishMessageQueues(step.text("topic"));
+        } catch (MQClientException e) {
+            // The sends report a route that stays missing.
+        }
         List<Thread> senders = new ArrayList<>();
         for (int i = 0; i < step.number("threads", 10); i++) {
             senders.add(new Thread(this::sendOneByOne));
