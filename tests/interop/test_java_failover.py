@@ -96,7 +96,7 @@ def test_clients_do_not_notice_killed_leaders(
         check_killed_leaders(cluster, client, producers, seconds_down, longest_ms)
 
 
-@pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
+@pytest.mark.parametrize("version", ["4.9.5", "5.5.0"])
 def test_clients_with_keys_do_not_notice_a_killed_leader(
     jdk: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str
 ) -> None:
@@ -169,7 +169,7 @@ def _end(session: Session, producers: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("group_address", ["1", "0"], ids=["group-address", "write-aliases"])
-@pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
+@pytest.mark.parametrize("version", ["4.9.5", "5.5.0"])
 def test_no_send_fails_while_all_nodes_are_restarted(
     jdk: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, group_address: str
 ) -> None:

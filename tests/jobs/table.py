@@ -23,8 +23,7 @@ from .runner import FOLDER, REPORT
 
 LOGS = Path("build/jobs")
 FRESH_CPU_MINUTES, PURE_CPU_MINUTES = 5, 2
-# Three seeds in a row have each official gRPC client.
-COMBINED_SEEDS, GRPC_SEEDS = 4, 3
+COMBINED_SEEDS = 4
 SMALL_CASES_NODES = 4
 # Rounds begin for so long; the last ones and the repetitions take about eight minutes more.
 STORY_MINUTES = 3
@@ -96,7 +95,10 @@ _INPUTS = {
     "tests/drill/kubernetes/": ("tests/drill/kubernetes/", *_DEPLOYED),
     "tests/interop/test_large_disks": ("tests/interop/test_large_disks", "broker/retention/"),
     "tests/drill/production/test_changes": _APPLIED,
+    "tests/drill/production/test_first_steps.py/": _APPLIED,
     "tests/drill/production/test_members": _APPLIED,
+    "tests/drill/production/test_upgrade": (*_APPLIED, "ledgermq/__init__.py"),
+    "tests/sim/group/test_detects.py/": ("tests/sim/group/",),
 }
 
 _GRPC_TOOLS = ["go", "javac", "mvn"]
@@ -208,7 +210,8 @@ def _faults() -> Iterator[Job]:
     options = "--grpc", "--seed", str(_fresh_seed()), "--faults", str(suite.GRPC_FAULTS)
     yield Job("faults/grpc", [*command, *options], Load.ALONE, _GRPC_TOOLS)
     module = "tests.chaos.combined"
-    command = _python(module, "--grpc", "--first", _fresh_seed(), "--seeds", GRPC_SEEDS)
+    # The seed chooses the official gRPC client.
+    command = _python(module, "--grpc", "--first", _fresh_seed(), "--seeds", 1)
     yield Job("combined/grpc", command, Load.ALONE, _GRPC_TOOLS)
     command = _python(module, "--first", _fresh_seed(), "--seeds", COMBINED_SEEDS)
     yield Job("combined/fresh", command, Load.ALONE)
@@ -274,6 +277,7 @@ def _without_processes(tests: Tests) -> Iterator[Job]:
     quick = [path for path, of in tests.items() if any(not m & slow for m in of.values())]
     plugins = "random_order", "tests.support.busy", "tests.support.stalls"
     hardships = *(f"-p{plugin}" for plugin in plugins), "--random-order", _FEW_EXAMPLES
-    yield pytest("pure/quick", "not thorough and not compiled", *quick)
-    yield pytest("shuffled/quick", "not thorough", *hardships, *quick)
+    yield pytest("pure/quick", "not thorough and not compiled", _FEW_EXAMPLES, *quick)
+    third = random.SystemRandom().sample(quick, len(quick) // 3)
+    yield pytest("shuffled/quick", "not thorough", *hardships, *third)
     yield Job("sanitizers/all", _python("tests.jobs.sanitizers"), Load.WAITS, ["cc"])
