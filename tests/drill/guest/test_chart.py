@@ -71,9 +71,7 @@ def replace(plane, pod):
 
 def test_upgrades_and_a_deleted_leader_refuse_no_connection(plane, tmp_path):
     releases.extract(releases.RELEASES[-1], tmp_path, "deploy/helm")
-    plane.upgrade(
-        VALUES, "--set=image.tag=old,accounts.secretName=", chart=tmp_path / "deploy/helm/ledgermq"
-    )
+    plane.upgrade(VALUES, "--set=image.tag=old", chart=tmp_path / "deploy/helm/ledgermq")
     settle(plane)
     steps = {
         "upgrade from the last release": lambda: plane.upgrade(VALUES),
