@@ -71,6 +71,8 @@ class QueueReads(ABC):
     ) -> Pulled:
         """Read any queue from any offset; committed offsets are not changed.
 
+        It passes all stored messages that do not match, so an empty result is the queue's end.
+
         Args:
             queue: the queue to read.
             offset: the first offset; see `Pulled.moved` if it does not exist.
@@ -88,14 +90,16 @@ class QueueReads(ABC):
         expression, kind = (tags, TAG) if sql is None else (sql, SQL)
         subscription = Subscription(queue.topic, expression, wall_ms(), kind)
         self._before_read(queue)
-        reply = await self._calls.pull(
-            queue,
-            offset,
-            subscription,
-            max_messages=max,
-            suspend_ms=suspend_ms,
-        )
-        return reply.result()
+        end = None
+        while True:
+            reply = await self._calls.pull(
+                queue, offset, subscription, max_messages=max, suspend_ms=suspend_ms
+            )
+            pulled = reply.result()
+            end = end or pulled.max_offset
+            if pulled.messages or pulled.moved or not offset < pulled.next_offset < end:
+                return pulled
+            offset = pulled.next_offset
 
     async def min_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:
         """Return the oldest offset of a queue."""

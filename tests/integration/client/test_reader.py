@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 from ledgermq import Admin, Producer, Reader, SimpleConsumer, sync
+from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.queues.pulls import shorten
 from tests.support import until
 from tests.support.brokers import Brokers
 
@@ -60,3 +62,28 @@ async def test_what_comes_after_a_receive_has_ended_is_given_back(tmp_path: Path
             await producer.send("T", "x")
             (message,) = await second.receive(timeout=60)
             assert (message.body, message.reconsume_times) == (b"x", 0)
+
+
+@pytest.mark.parametrize("wanted", [{"tags": "b"}, {"sql": "TAGS = 'b'"}], ids=["tags", "sql"])
+async def test_only_the_end_of_a_queue_gives_an_empty_result(tmp_path, monkeypatch, wanted):
+    real = MessageReader.find
+
+    def find_few(*arguments, **options):
+        """A slow disk ends a pull early, and so does a long run of other messages."""
+        found = real(*arguments, **options | {"codes": None})
+        if found and found.units:
+            shorten(found, 2, 1 << 20)
+        return found
+
+    async with Brokers(tmp_path, name_servers=1, enable_property_filter=True) as group:
+        names = await group.name_server()
+        await group.create_topic("T")
+        async with Producer("pg", names) as producer, Reader(names) as reader:
+            for number, tag in enumerate("aaaaabaaaaabaaaaa"):
+                await producer.send("T", str(number), tag=tag)
+            monkeypatch.setattr(MessageReader, "find", find_few)
+            (queue,), offset, bodies = await reader.queues("T"), 0, []
+            while (pulled := await reader.read(queue, offset, **wanted)).messages:
+                offset = pulled.next_offset
+                bodies += (m.body for m in pulled.messages)
+    assert (bodies, pulled.next_offset) == ([b"5", b"11"], 17)
