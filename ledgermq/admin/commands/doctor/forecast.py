@@ -24,10 +24,15 @@ from ledgermq.remoting.headers.query import QueryConsumeQueueRequest
 from ledgermq.remoting.names import (
     CHECK_MAX_TIME_TOPIC,
     DLQ_PREFIX,
+    HALF_TOPIC,
     HOLD_UNREAD,
     LEADER_ID,
     RETRY_PREFIX,
+    SCHEDULE_GROUP,
+    SCHEDULE_TOPIC,
     TOOLS_GROUP,
+    TRANSACTION_GROUP,
+    WHEEL_TOPIC,
     is_broker_group,
     is_tool_group,
     is_transient_topic,
@@ -40,9 +45,17 @@ _OVERHEAD_BYTES: Final = 32
 _SAMPLE, _PLACES = 32, 4
 _TOPICS_AT_ONCE, _LONGEST_S = 16, 30.0
 _NAMED_GROUPS: Final = 3
+# The topics of delayed messages and open transactions, and the broker's group that reads each.
+_WAITING: Final = {
+    WHEEL_TOPIC: SCHEDULE_GROUP,
+    SCHEDULE_TOPIC: SCHEDULE_GROUP,
+    HALF_TOPIC: TRANSACTION_GROUP,
+}
 
 # By consumer group and queue id: the first offset that it has not read.
 _Firsts = Mapping[str, Mapping[int, int]]
+# By topic and consumer group, and by queue id: the stored offset.
+_Stored = Mapping[tuple[str, str], Mapping[int, int]]
 
 
 class HeldTopic(NamedTuple):
@@ -83,7 +96,8 @@ async def held_topics(
         return []
     young_ms = wall_ms() - hours * 3_600_000
     async with asyncio.timeout(_LONGEST_S):
-        holders = await _holders(session, address, is_old=is_old)
+        stored = await stored_offsets(session, address)
+        holders = await _holders(session, address, stored, is_old=is_old)
         turn = asyncio.Semaphore(_TOPICS_AT_ONCE)
 
         async def measure(topic: str) -> HeldTopic:
@@ -91,7 +105,7 @@ async def held_topics(
                 since_ms = young_ms if leader.oldest_message_ms < young_ms else 0
                 return await _measure(session, address, topic, holders[topic], since_ms)
 
-        found = await asyncio.gather(*map(measure, holders))
+        found = await asyncio.gather(_waiting(session, address, stored), *map(measure, holders))
     limit = max(_TOPIC_FACTOR * (_MOST * room - sum(one.size for one in found)), room / 100)
     near = (one for one in found if one.size > limit * _WARNED)
     return [one._replace(room=room, is_refused=one.size > limit) for one in near]
@@ -113,7 +127,18 @@ def _is_program(group: str) -> bool:
     return not (is_broker_group(group) or is_tool_group(group))
 
 
-async def _holders(session: Session, address: str, *, is_old: bool) -> dict[str, _Firsts]:
+async def _waiting(session: Session, address: str, stored: _Stored) -> HeldTopic:
+    """Return the delayed messages and open transactions, which share one limit at any age."""
+    parts = [
+        await _measure(session, address, topic, {group: stored.get((topic, group), {})}, 0)
+        for topic, group in _WAITING.items()
+    ]
+    return HeldTopic(WHEEL_TOPIC, [], sum(p.number for p in parts), sum(p.size for p in parts))
+
+
+async def _holders(
+    session: Session, address: str, stored: _Stored, *, is_old: bool
+) -> dict[str, _Firsts]:
     """Return who holds each topic; the name "" stands for its first reader, or for the replay."""
     system = await system_topics(session, address) - {CHECK_MAX_TIME_TOPIC}
     table = (await topic_table(session, address)).topic_config_table
@@ -131,7 +156,7 @@ async def _holders(session: Session, address: str, *, is_old: bool) -> dict[str,
                     firsts = found[queue.topic].setdefault(group, {})
                     firsts[queue.queue_id] = at.broker_offset - at.lag
     read = defaultdict[str, Counter[int]](Counter)
-    for (topic, group), offsets in (await stored_offsets(session, address)).items():
+    for (topic, group), offsets in stored.items():
         if _is_program(group) or (group == TOOLS_GROUP and _has_letters(topic)):
             read[topic] |= Counter(offsets)
     for name, known in topics.items():
