@@ -21,6 +21,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.confirmed_rights import ask_brokers
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
+from ledgermq.remoting.names import RELAY_PORTS
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.relay_links import Dialler, LinkPool
 from ledgermq.remoting.shared_limits import SMALL_BYTES, SharedLimits
@@ -112,6 +113,9 @@ class SignedChanges:
     async def _problem(self, host: str, command: RemotingCommand) -> str:
         """Return why a request without the inner credentials is refused; "" if it is not."""
         is_read = command.code in _FOR_USERS
+        lists_pairs = command.code == RequestCode.GET_KVLIST_BY_NAMESPACE
+        if lists_pairs and command.ext.get("namespace") == RELAY_PORTS:
+            return ""  # a relay needs no keys, and routes show these names too
         if not (is_read or permission_of(command.code).is_audited):
             return _NOT_A_SERVER
         if ACCESS_KEY not in command.ext:

@@ -17,8 +17,8 @@ from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.namesrv import KVNamespaceRequest, PutKVConfigRequest
+from ledgermq.remoting.names import RELAY_PORTS
 
-NAMESPACE: Final = "RELAY_PORTS"
 # Between the ports of consecutive numbers; the relay also listens on each port - 2.
 STEP: Final = 10
 _CLAIM: Final = re.compile(r"([0-9]{1,4}):(.+)")
@@ -59,7 +59,7 @@ async def register(
     for server, known in stored.items():
         try:
             for number, group in sorted(wanted - known):
-                put = PutKVConfigRequest(namespace=NAMESPACE, key=f"{number}:{group}", value="1")
+                put = PutKVConfigRequest(namespace=RELAY_PORTS, key=f"{number}:{group}", value="1")
                 await ask(server, request(RequestCode.PUT_KV_CONFIG, put.to_ext()))
         except LedgerMQError as e:
             problem = f"the name server {server} does not store it: {e}"
@@ -73,7 +73,7 @@ async def _read_all(ask: Ask, servers: Sequence[str]) -> dict[str, set[Claim]]:
 
 
 async def _read(ask: Ask, server: str) -> set[Claim] | None:
-    header = KVNamespaceRequest(namespace=NAMESPACE)
+    header = KVNamespaceRequest(namespace=RELAY_PORTS)
     try:
         reply = await ask(server, request(RequestCode.GET_KVLIST_BY_NAMESPACE, header.to_ext()))
         keys = KVTable.decode(reply.body).table

@@ -97,6 +97,9 @@ async def test_the_brokers_check_the_keys_of_operators(tmp_path):
         for code in (206, 219, 224, 311, 312, 313, 319):
             for keys, expected in ((None, 16), (Credentials("app", "guessed"), 16), (APP, 0)):
                 assert (await ask(keys, code, fields)).code == expected, (code, keys)
+        # A relay without keys reads the ports that another one has stored.
+        assert (await ask(SERVERS, PUT[0], PUT[1] | {"namespace": "RELAY_PORTS"})).code == 0
+        assert (await ask(None, 219, {"namespace": "RELAY_PORTS"})).code == 0
 
 
 async def test_a_user_stays_confirmed_only_while_no_broker_responds(monkeypatch):
