@@ -6,7 +6,7 @@ from typing import Final, override
 import click
 
 _PER_SECOND: Final = {"ms": 1000, "s": 1}
-_DURATION: Final = re.compile(r"(\d{1,9}\.?\d{0,9}|\.\d{1,9})(ms|s)?", re.ASCII)
+_DURATION: Final = re.compile(r"(\d{1,9}(?:\.\d*)?|\.\d+)(ms|s)?", re.ASCII)
 
 
 class Duration(click.FloatRange):

@@ -34,7 +34,7 @@ def test_all_our_durations_have_the_one_type():
     assert others == OF_ROCKETMQ
 
 
-@pytest.mark.parametrize("text", ["60", "60s", "60.0", "60000ms"])
+@pytest.mark.parametrize("text", ["60", "60s", "60.0", "60.0000000000000000", "60000ms"])
 def test_drill_and_move_take_the_same_forms(text):
     look = cli.commands["move"].get_command(click.Context(cli), "look")
     assert look.make_context("look", ["--timeout", text]).params["timeout_ms"] == 60_000
