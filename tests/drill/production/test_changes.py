@@ -164,7 +164,9 @@ def test_faults_during_a_change_behind_a_bastion(site):
     config.write_text(f"Host {' '.join(MACHINES)}\nProxyJump {NEW}\n{config.read_text()}")
     site.at(MACHINES[0], "sed -i '1i printf Welcome' ~admin/.bashrc; chsh -s /bin/bash admin")
 
-    site.at(MACHINES[1], "mount -t tmpfs -o size=30m none /opt")
+    # Python may be installed below /opt.
+    site.at(MACHINES[1], "mount --mkdir --rbind --make-rprivate /opt /srv/opt")
+    site.at(MACHINES[1], "mount -t tmpfs -o size=30m none /opt; ln -s /srv/opt/* /opt")
     site.type(f"ledgermq init prod {' '.join(MACHINES)}")
     assert re.search(rf"(?s){MACHINES[1]}: .*No space left", site.apply(fails=True))
     assert not any("ledgermq-" in site.at(each, "ls /opt") for each in MACHINES)
