@@ -81,9 +81,9 @@ _GUEST = "tests/drill/guest/"
 # Only the mutants need this file; `./test.sh sim` has its seeds.
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
 
-# The long jobs that are not regular: the start of their names -> their inputs.
+# The long jobs that are not regular: the start of their names -> their inputs, besides their file.
 _DEPLOYED = "deploy/container/", "deploy/helm/", "ledgermq/tooling/ready.py"
-_APPLIED = "tests/drill/production/", "ledgermq/deploy/", "deploy/ledgermq-"
+_APPLIED = "tests/drill/production/site.py", "ledgermq/deploy/", "deploy/ledgermq-"
 _INPUTS = {
     "model/": ("tests/model/",),
     "small-cases/": (
@@ -93,11 +93,9 @@ _INPUTS = {
     f"{_GUEST}test_power": (_GUEST, "dledger/store/", "broker/standalone/", "ledgermq/base/flush"),
     _GUEST: (_GUEST, *_DEPLOYED),
     "tests/drill/kubernetes/": ("tests/drill/kubernetes/", *_DEPLOYED),
-    "tests/interop/test_large_disks": ("tests/interop/test_large_disks", "broker/retention/"),
-    "tests/drill/production/test_changes": _APPLIED,
-    "tests/drill/production/test_first_steps.py/": _APPLIED,
-    "tests/drill/production/test_members": _APPLIED,
+    "tests/interop/test_large_disks": ("broker/retention/",),
     "tests/drill/production/test_upgrade": (*_APPLIED, "ledgermq/__init__.py"),
+    "tests/drill/production/": _APPLIED,
     "tests/sim/group/test_detects.py/": ("tests/sim/group/",),
 }
 
@@ -130,7 +128,8 @@ def table() -> list[Job]:
 
 
 def _with_inputs(job: Job) -> Job:
-    found = (inputs for start, inputs in _INPUTS.items() if job.name.startswith(start))
+    file = re.findall(r"tests/.*\.py", job.name)
+    found = ((*inputs, *file) for start, inputs in _INPUTS.items() if job.name.startswith(start))
     return replace(job, inputs=next(found, job.inputs))
 
 
