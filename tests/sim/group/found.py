@@ -172,4 +172,5 @@ FOUND = [
     Found(0x6232, "retries took the last working room while other files filled a majority"),
     Found(0x9672, "simulation: a fenced node's stop ended the wait for an election at once"),
     Found(0x41AE89DAE2BB, "a leader that was closing still claimed its lease"),
+    Found(0x79, "simulation: a carried message was owed after it had expired in the archive"),
 ]

@@ -200,6 +200,8 @@ class Truth:
         begin = self.metadata.log_begin
         if not place.index < begin <= self.last_index(place) or not self.has_topic_of(place):
             return self.last_index(place) >= begin
+        if place.queue_offset < self.metadata.expiry.first_offset(place.topic, place.queue_id):
+            return False  # the archive's retention time also ends a carried message
         queue = self.queue(place.topic, self.metadata.creation_index(place.topic), place.queue_id)
         removed = takewhile(lambda one: one.index < begin, islice(queue, place.queue_offset, None))
         return all(self.last_index(one) >= begin for one in removed)
