@@ -20,7 +20,7 @@ $LEDGERMQ_PROFILE names, else it is localhost:9876.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 # Imported on first use: brokers and command line tools do not need the client.
 if TYPE_CHECKING:
