@@ -82,7 +82,10 @@ _GUEST = "tests/drill/guest/"
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
 
 # The long jobs that are not regular: the start of their names -> their inputs, besides their file.
-_DEPLOYED = "deploy/container/", "deploy/helm/", "ledgermq/tooling/ready.py"
+# Chart.yaml is no input, because every release changes its version.
+_CHART = [f"deploy/helm/ledgermq/{part}" for part in ("files/", "templates/", "values")]
+_DEPLOYED = "deploy/container/", *_CHART, "ledgermq/tooling/ready.py"
+_MACHINE = [str(path) for path in Path(_GUEST).glob("*") if not path.match("test_*")]
 _APPLIED = "tests/drill/production/site.py", "ledgermq/deploy/", "deploy/ledgermq-"
 _INPUTS = {
     "model/": ("tests/model/",),
@@ -90,8 +93,13 @@ _INPUTS = {
         *("dledger/raft/", "dledger/divergence.py", "dledger/member_", "tests/sim/small_scope/"),
         *(f"tests/sim/{name}.py" for name in ("harness", "invariants", "node", "store")),
     ),
-    f"{_GUEST}test_power": (_GUEST, "dledger/store/", "broker/standalone/", "ledgermq/base/flush"),
-    _GUEST: (_GUEST, *_DEPLOYED),
+    f"{_GUEST}test_power": (
+        *_MACHINE,
+        "dledger/store/",
+        "broker/standalone/",
+        "ledgermq/base/flush",
+    ),
+    _GUEST: (*_MACHINE, *_DEPLOYED),
     "tests/drill/kubernetes/": ("tests/drill/kubernetes/", *_DEPLOYED),
     "tests/interop/test_large_disks": ("broker/retention/",),
     "tests/drill/production/test_upgrade": (*_APPLIED, "ledgermq/__init__.py"),
@@ -269,7 +277,8 @@ def _without_processes(tests: Tests) -> Iterator[Job]:
     for path in files("thorough", "hypothesis"):
         folders[Path(path).parts[1]].append(path)
     for folder, paths in folders.items():
-        yield pytest(f"thorough/{folder}", "(thorough or hypothesis)", *paths, is_core=True)
+        is_core = folder != "sim"  # the core has two other jobs of the simulation
+        yield pytest(f"thorough/{folder}", "(thorough or hypothesis)", *paths, is_core=is_core)
     paths = [p for p in files("thorough") if p.startswith(("tests/unit", "tests/integration"))]
     yield pytest("pure/thorough", "thorough and not compiled", *paths)
     slow = {*PROCESS_MARKS, "thorough"}
