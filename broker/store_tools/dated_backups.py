@@ -3,6 +3,8 @@
 import fcntl
 import re
 import shutil
+import stat
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -10,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.store.segments import translated_errors
 
@@ -18,21 +21,32 @@ from .backup import UNFINISHED, Report
 _DATE: Final = r"-\d{4}-\d\d-\d\dT\d{6}Z"
 
 
+def _series_name(config: BrokerConfig) -> str:
+    """Return a name for the broker's present store, from the id of a file that lasts as long."""
+    node, file = str(config.broker_id), config.checkpoint_path
+    if config.in_group:
+        node, file = config.dleger_self_id, config.dledger_dir / "mark"
+    with translated_errors(file, "read"):
+        return f"{config.broker_name}-{node}-{zlib.crc32(OsDisk().file_id(file).encode()):08x}"
+
+
 @contextmanager
 def next_backup(config: BrokerConfig, folder: Path, keep: int, report: Report) -> Iterator[Path]:
     """Yield the path of a new backup. If the block succeeds, only the last `keep` ones stay.
 
-    The names begin with the broker's, so several brokers can share the folder.
+    Each store has its own series. So clusters can share the folder, and the backups of a lost store
+    outlast those of its empty successor. Links and write-protected folders are in no series.
 
     Raises:
         CallerError: another backup of this broker is being written there.
         StorageError: the folder cannot be written.
     """
-    name = f"{config.broker_name}-{config.dleger_self_id if config.in_group else config.broker_id}"
+    name = _series_name(config)
 
     def series(suffix: str = "") -> list[Path]:
         pattern = re.compile(re.escape(name) + _DATE + re.escape(suffix))
-        return sorted(path for path in folder.iterdir() if pattern.fullmatch(path.name))
+        named = (path for path in folder.iterdir() if pattern.fullmatch(path.name))
+        return sorted(p for p in named if not p.is_symlink() and p.stat().st_mode & stat.S_IWUSR)
 
     with translated_errors(folder, "write"):
         folder.mkdir(parents=True, exist_ok=True)
@@ -44,7 +58,7 @@ def next_backup(config: BrokerConfig, folder: Path, keep: int, report: Report) -
             except BlockingIOError as e:
                 raise CallerError(f"a backup of {name} into {folder} is running. Wait") from e
             for path in series(UNFINISHED):  # of a command that was killed
-                shutil.rmtree(path)
+                shutil.rmtree(path, ignore_errors=True)
         new = folder / f"{name}-{datetime.now(UTC):%Y-%m-%dT%H%M%S}Z"
         yield new
         with translated_errors(folder, "write"):

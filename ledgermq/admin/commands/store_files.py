@@ -65,7 +65,7 @@ def _backup_option(*, required: bool) -> Callable[[Any], Any]:
 @click.option("--force", is_flag=True, help="Copy the store even if it lacks messages.")
 @click.option(
     "--keep", type=click.IntRange(1), metavar="N",
-    help="Write a dated folder inside -d. If that succeeds, keep this broker's last N there.",
+    help="Write a dated folder inside -d. If that succeeds, keep this store's last N there.",
 )  # fmt: skip
 @JSON_OPTION
 def backup_store(

@@ -74,9 +74,54 @@ def test_a_node_returns_without_its_vote(tmp_path: Path, member: MemberStore) ->
         store.close(None)
 
 
+def earlier_backups(config: BrokerConfig, folder: Path, count: int) -> list[str]:
+    """Return names in the series of the present store."""
+    with next_backup(config, folder, 99, quiet) as new:
+        series = new.name[: -len("-2020-01-01T030000Z")]
+    return [f"{series}-2020-01-0{day + 1}T030000Z" for day in range(count)]
+
+
+@pytest.mark.parametrize("in_group", [True, False], ids=["node", "master"])
+def test_only_backups_of_the_same_store_go(tmp_path: Path, *, in_group: bool) -> None:
+    config, folder = (node if in_group else master)(tmp_path / "store"), tmp_path / "backup"
+
+    def run_broker() -> None:
+        if in_group:
+            store = opened(config)
+            store.ledger.save_mark(-1)
+            store.close(None)
+        else:
+            log, _ = standalone_logs.open_standalone(tmp_path / "store")
+            standalone_logs.mark(tmp_path / "store", log.end_pos)
+            log.close()
+
+    run_broker()
+    [of_lost_store] = earlier_backups(config, folder, 1)
+    (tmp_path / "store").rename(tmp_path / "lost")
+    run_broker()
+    [own] = earlier_backups(config, folder, 1)
+    for name in (of_lost_store, own):
+        (folder / name).mkdir()
+    run_broker()
+    with next_backup(config, folder, 1, quiet) as new:
+        new.mkdir()
+    assert {path.name for path in folder.glob("[!.]*")} == {of_lost_store, new.name}
+
+
+def test_links_and_protected_backups_stay(tmp_path: Path, member: MemberStore) -> None:
+    config, folder = node(tmp_path / "n0"), tmp_path / "backup"
+    link, protected, plain = earlier_backups(config, folder, 3)
+    (folder / link).symlink_to(tmp_path)
+    (folder / protected).mkdir(0o500)
+    (folder / plain).mkdir()
+    with next_backup(config, folder, 1, quiet) as new:
+        back_up(config, new, quiet)
+    assert {path.name for path in folder.glob("[!.]*")} == {link, protected, new.name}
+
+
 def test_an_old_backup_goes_only_after_a_new_one(tmp_path: Path, member: MemberStore) -> None:
     config, folder = node(tmp_path / "n0"), tmp_path / "backup"
-    first, second, killed = (f"{GROUP}-n0-2020-01-0{day}T030000Z" for day in (1, 2, 3))
+    first, second, killed = earlier_backups(config, folder, 3)
     others = {"monday", "Second-n0-2019-01-01T030000Z", f"{GROUP}-n1-2019-01-01T030000Z"}
     for name in (first, second, f"{killed}.unfinished", *others):
         (folder / name / "data").mkdir(parents=True)
