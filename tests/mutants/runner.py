@@ -17,7 +17,8 @@ WORKERS = 2
 NAMED_LIMIT_S = 90
 WIDE_LIMIT_S = 240
 RUN_LIMIT_S = 240
-BASELINE_LIMIT_S = 480
+# The named tests can include hundreds of seeds of the group simulation.
+BASELINE_LIMIT_S = 1200
 
 # The tests to run when none of the named ones fails.
 WIDE = {
