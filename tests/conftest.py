@@ -51,7 +51,7 @@ settings.register_profile(
 )
 settings.load_profile("any machine")
 # For `.ci/run`; `./test.sh all` runs the default 100 examples.
-settings.register_profile("quick", settings.get_profile("any machine"), max_examples=30)
+settings.register_profile("quick", settings.get_profile("any machine"), max_examples=15)
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell that runs the tests in the background ignores Ctrl-C, and so would all they start.

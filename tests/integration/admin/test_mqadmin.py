@@ -258,6 +258,7 @@ async def test_watch_repeats_a_table_until_it_is_interrupted(name_server, broker
         assert await process.wait() == 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("typed", "codes"), [("n", []), ("Ctrl-C", []), ("y", [Code.DELETE_TOPIC_IN_BROKER])]
 )
@@ -289,6 +290,7 @@ async def test_deleting_asks_on_a_terminal_after_the_preview(name_server, broker
     assert process.returncode == (0 if codes else 1)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("line", "expected"),
     [("mqadmin topicS", "topicStatus"), ("mqadmin topicStatus --wa", "--watch")],

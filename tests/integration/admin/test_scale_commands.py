@@ -96,6 +96,7 @@ async def shop(groups, name_server, name_server_app):
         yield found
 
 
+@pytest.mark.thorough
 async def test_keys_stay_in_order_through_spread_and_retire(shop):
     await shop.join("stock")
     await shop.send(0, 1, 2)

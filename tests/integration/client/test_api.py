@@ -41,6 +41,7 @@ def test_import_does_not_load_the_client():
     assert done.stdout.strip() == "[]"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "code",
     [

@@ -89,6 +89,7 @@ async def next_body(cluster) -> bytes:
         return (await anext(aiter(c))).body
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", WORKERS)
 @pytest.mark.parametrize("number", SIGNALS)
 async def test_signal_finishes_and_commits_the_message_in_progress(cluster, kind, number):

@@ -8,6 +8,7 @@ from ledgermq.local.cluster.temporary import temporary_cluster
 from ledgermq.local.commands import slow_leader
 
 
+@pytest.mark.thorough
 def test_the_drill_creates_no_topic(monkeypatch: pytest.MonkeyPatch) -> None:
     """A user who may only send could not create one."""
     monkeypatch.setattr(slow_leader, "_drill", lambda *_: None)

@@ -281,6 +281,7 @@ async def test_new_certificates_need_no_restart(
         assert "not valid" in await ask(address, trusting(authority))
 
 
+@pytest.mark.thorough
 async def test_a_valid_certificate_stays_until_the_new_one_is_valid(
     authority: Authority, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

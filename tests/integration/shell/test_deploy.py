@@ -87,6 +87,7 @@ def unit(path: Path) -> dict[str, dict[str, str]]:
     return {section: dict(parser[section]) for section in parser.sections()}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("path", UNITS, ids=lambda path: path.name)
 def test_units_start_existing_programs(path: Path) -> None:
     service = unit(path)["Service"]

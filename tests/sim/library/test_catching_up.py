@@ -204,6 +204,7 @@ def outlast_snapshots(seed, secret, *, is_new=False, has_fault=False):
         return group.states[late].restores
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_new", [False, True])
 def test_one_snapshot_is_enough_although_it_outlasts_several_others(secret, is_new):
     assert outlast_snapshots(0, secret, is_new=is_new) == 1

@@ -54,6 +54,7 @@ def drain(ready, error_of):
 OUTAGES = ConnectionError(), TimeoutError(), sqlite3.OperationalError(), ssl.CertificateError()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("error", [*OUTAGES, RuntimeError()])
 def test_an_outage_costs_few_calls_and_full_batches_follow(error):
     calls = drain(rows(3000), lambda _, now_s: error if now_s < 8 else None)

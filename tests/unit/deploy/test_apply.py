@@ -249,6 +249,7 @@ def test_old_settings_count_as_working_only_if_the_broker_catches_up(fleet, trou
         service.wait(lambda: ("lags", None))
 
 
+@pytest.mark.thorough
 def test_the_source_that_is_sent_has_this_code(tmp_path):
     sent = package.Package(None)
     with tarfile.open(fileobj=io.BytesIO(sent.archive)) as archive:
@@ -263,6 +264,7 @@ def test_the_source_that_is_sent_has_this_code(tmp_path):
     assert not any(name.endswith((".so", ".pyc")) for name in names)
 
 
+@pytest.mark.thorough
 def test_a_package_must_have_this_code(tmp_path):
     wheel = tmp_path / f"ledgermq-{ledgermq.__version__}-py3-none-any.whl"
     with pytest.raises(CommandError, match="no wheel of"):

@@ -191,6 +191,7 @@ def test_shipped_files_have_no_mistakes(name: str) -> None:
     assert not [w for w in reading.warnings if "has no effect here" not in w]
 
 
+@pytest.mark.thorough
 def test_start_names_the_process_that_has_its_port(tmp_path: Path) -> None:
     port = reserve_port(-2, 1)
     conf = tmp_path / "broker.conf"

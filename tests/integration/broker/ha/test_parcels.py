@@ -371,6 +371,7 @@ async def test_an_upgraded_master_waits_for_its_unknown_slaves(
     await until(lambda: slaves.all_read_parcels(0), what="a known slave")
 
 
+@pytest.mark.thorough
 async def test_an_old_slave_is_refused_after_the_first_parcel(both: Pair) -> None:
     master = both.master
     await with_backlog(master)

@@ -16,6 +16,7 @@ async def data_of(node, start=None):
     return [entry.data async for entry in node.entries(start)]
 
 
+@pytest.mark.thorough
 async def test_burst_at_a_follower_is_stored_once_and_in_order(tmp_path):
     bodies = [b"", b"\xffmembers[]", bytes(4 << 20), *(b"%d" % n for n in range(5000))]
     async with Nodes(tmp_path, None) as nodes:

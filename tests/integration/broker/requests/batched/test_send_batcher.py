@@ -50,6 +50,7 @@ async def test_each_request_is_an_append_of_its_own(tmp_path: Path, encoder: str
         assert found == ([0, 0] if encoder == "pure" else [0, 0, 1, 0, 1, 0])
 
 
+@pytest.mark.thorough
 @pytest.mark.compiled
 @pytest.mark.parametrize("encoder", ["compiled"], indirect=True)
 @pytest.mark.parametrize(("body_bytes", "is_marked"), [(880, True), (906, False)])
