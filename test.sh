@@ -6,9 +6,9 @@ root=$(CDPATH='' cd -- "$(dirname "$0")" && pwd) || exit 1
 
 # ./test.sh runs the quick tests of these folders, ./test.sh check those of all others.
 # The client's unit tests wait for real timeouts; those of the twins and of the protocol generate
-# their inputs. Together they take longer than all others.
-FIRST=$(cd "$root" && printf '%s\n' tests/unit/[a-z]* tests/scenario tests/golden |
-    grep -Evx 'tests/unit/(client|compiled|remoting)')
+# their inputs. Together they take longer than all others. The releases' stores wait for elections.
+FIRST=$(cd "$root" && printf '%s\n' tests/unit/[a-z]* tests/scenario tests/golden/test_*.py |
+    grep -Evx 'tests/unit/(client|compiled|remoting)|tests/golden/test_releases.py')
 QUICK="not slow and not chaos and not interop and not thorough"
 FEW_EXAMPLES=--hypothesis-profile=quick
 DRILL=tests/chaos/test_drill.py::test_killed_leader
@@ -214,7 +214,7 @@ check() {
     part "Types" tool mypy --num-workers 2
     # Many of these tests wait: four workers would leave the cores idle for a third of the time.
     # shellcheck disable=SC2046,SC2086  # lists of arguments
-    part "Other unit tests, integration tests, properties" quick_tests -n 5 "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
+    part "Other unit tests, integration tests, properties" quick_tests -n 7 "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
     part "Rest of the group simulation" await_background
 }
 
