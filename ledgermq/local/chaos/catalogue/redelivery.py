@@ -77,7 +77,7 @@ def deliver_again(
     topic, time = lags[0].queue.topic, newest - timedelta(seconds=seconds)
     if floor:
         time = max(time, floor + timedelta(milliseconds=1))
-    # In a queue without a committed offset, a reset moves the consumer group forward too.
+    # In a queue without a committed offset, other brokers move the consumer group forward too.
     wanted = traffic.admin.offsets(topic, time)
     if any(not lag.committed and wanted.get(lag.queue) for lag in lags):
         raise NoVictimError(f"The consumer group {group} has not committed all queues of {topic}.")
