@@ -214,7 +214,7 @@ check() {
     part "Types" tool mypy --num-workers 2
     # Many of these tests wait: four workers would leave the cores idle for a third of the time.
     # shellcheck disable=SC2046,SC2086  # lists of arguments
-    part "Other unit tests, integration tests, properties" quick_tests -n 7 "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
+    part "Other unit tests, integration tests, properties" quick_tests -n 6 "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
     part "Rest of the group simulation" await_background
 }
 

@@ -97,6 +97,8 @@ async def test_renewed_and_repeated_failures_count_once_and_are_leased_ahead(tmp
         async with Admin(shop.where) as admin:
 
             async def are_stored() -> bool:
+                if "%RETRY%G_T" not in await admin.topics():  # the first copy creates it
+                    return False
                 return sum((await admin.offsets("%RETRY%G_T")).values()) == 40
 
             await until(are_stored)
