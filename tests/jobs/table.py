@@ -101,6 +101,8 @@ _INPUTS = {
     ),
     _GUEST: (*_MACHINE, *_DEPLOYED),
     "tests/drill/kubernetes/": ("tests/drill/kubernetes/", *_DEPLOYED),
+    "tests/drill/containers/test_compose.py/": ("tests/drill/containers/", *_DEPLOYED),
+    "tests/chaos/library/test_histories.py/": ("tests/chaos/library/", "dledger/"),
     "tests/interop/test_large_disks": ("broker/retention/",),
     "tests/drill/production/test_upgrade": (*_APPLIED, "ledgermq/__init__.py"),
     "tests/drill/production/": _APPLIED,
