@@ -10,7 +10,7 @@ from ledgermq import __version__
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.tls.contexts import client_tls, server_tls
 from ledgermq.base.replaced_stores import StoreAt
-from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.tasks import gather, wait_up_to
 from ledgermq.dledger.errors import FencedError
 from ledgermq.remoting.bodies.route import FENCED, NO_VOTE, NODE, ROLE, KVTable
 from ledgermq.remoting.client import RemotingClient
@@ -48,7 +48,7 @@ async def serve_fenced(config: BrokerConfig, fenced: FencedError, stopping: asyn
     try:
         while not stopping.is_set():
             checks = (check_store(client, server, config, store) for server in config.namesrv_addr)
-            await asyncio.gather(*checks)
+            await gather(*checks)
             await wait_up_to(_CHECK_S, stopping.wait())
     finally:
         await listener.close()

@@ -7,7 +7,7 @@ from typing import override
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net import address_server
 from ledgermq.base.net.addresses import without_password
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 
 from .config.fields import BrokerConfig
 from .registration import Registrar
@@ -37,7 +37,7 @@ class NameServerList(BrokerService):
 
     @override
     async def joined(self) -> None:
-        self._task = asyncio.create_task(self._follow())
+        self._task = start_task(self._follow())
 
     @override
     async def close(self) -> None:

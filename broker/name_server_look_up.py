@@ -7,7 +7,7 @@ from typing import override
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.look_up import servers_behind
-from ledgermq.base.tasks import cancel_all, wait_up_to
+from ledgermq.base.tasks import cancel_all, gather, start_task, wait_up_to
 
 from .config.fields import BrokerConfig
 from .registration import Registrar
@@ -38,7 +38,7 @@ class NameServerLookUp(BrokerService):
     async def prepare(self) -> None:
         # The first list comes before the election, whose winner needs it at once.
         self._registrar.use_servers(())
-        self._task = asyncio.create_task(self._follow())
+        self._task = start_task(self._follow())
         await wait_up_to(_FIRST_LOOK_UP_S, self._has_looked.wait())
 
     @override
@@ -53,7 +53,7 @@ class NameServerLookUp(BrokerService):
             is_due = mono_ms() >= due_ms
             if is_due:
                 due_ms = mono_ms() + interval_ms
-            await asyncio.gather(*(self._look_up(e) for e in entries if is_due or not self._of(e)))
+            await gather(*(self._look_up(e) for e in entries if is_due or not self._of(e)))
             self._found = {entry: self._of(entry) for entry in entries}
             self._registrar.use_servers(self._servers())
             self._has_looked.set()

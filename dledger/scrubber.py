@@ -6,6 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 
 from ledgermq.base.errors import StorageError
+from ledgermq.base.tasks import start_task
 
 from .store.ledger import Ledger
 
@@ -32,7 +33,7 @@ class Scrubber:
     def start(self) -> None:
         """Start reading in the background."""
         if self._last >= self._ledger.begin.index:
-            self._task = asyncio.get_running_loop().create_task(self._verify_all())
+            self._task = start_task(self._verify_all())
 
     async def _verify_all(self) -> None:
         loop = asyncio.get_running_loop()

@@ -30,7 +30,7 @@ from functools import partial
 from typing import Any, overload
 
 from ledgermq import Consumer, ConsumerStats, SimpleConsumer, sync
-from ledgermq.base.tasks import shielded
+from ledgermq.base.tasks import shielded, start_task
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.client.arguments import to_seconds
 from ledgermq.client.profile import profile_ignored
@@ -391,7 +391,7 @@ class cluster:
         self._running.__exit__(None, None, None)
 
     async def __aenter__(self) -> Cluster:
-        start = asyncio.create_task(asyncio.to_thread(self.__enter__))
+        start = start_task(asyncio.to_thread(self.__enter__))
         try:
             return Cluster(await shielded(start))
         except asyncio.CancelledError:
@@ -454,7 +454,7 @@ async def _drain(
 ) -> ConsumerStats:
     draining = Draining(consumer)
     await consumer.start()
-    run = asyncio.create_task(consumer.run(handler))
+    run = start_task(consumer.run(handler))
     try:
         await draining.wait(run.done, timeout_s)
     finally:

@@ -82,6 +82,15 @@ def test_no_modules_import_each_other() -> None:
     graphlib.TopologicalSorter(imports).prepare()
 
 
+def test_tasks_are_started_by_one_function() -> None:
+    start = re.compile(
+        r"\.create_task\b|\basyncio\.Task(\[[^\n=]*\])?\(|\bfrom asyncio\b.*\bTask\b"
+    )
+    found = {shown(path) for path in source_files() if start.search(path.read_text())}
+    others = {path for path in found if not path.startswith("examples/")}
+    assert others == {"ledgermq/base/tasks.py"}, "use ledgermq.base.tasks.start_task"
+
+
 def test_the_help_of_the_test_script_lists_every_command() -> None:
     patterns = re.findall(r"(?m)^([a-z][a-z |-]*)\)", (ROOT / "test.sh").read_text())
     usage = subprocess.check_output([ROOT / "test.sh", "help"], text=True)

@@ -11,7 +11,7 @@ from subprocess import DEVNULL, PIPE, STDOUT
 from typing import override
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.tasks import start_task, wait_up_to
 from ledgermq.remoting.bodies.route import LOAD_BALANCER
 
 log = logging.getLogger(__name__)
@@ -82,7 +82,7 @@ class CommandHolder(Holder):
 
     @override
     async def start(self) -> None:
-        self._task = asyncio.create_task(self._follow_role())
+        self._task = start_task(self._follow_role())
 
     @override
     def lead(self, ready: bool) -> None:

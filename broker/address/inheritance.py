@@ -10,7 +10,7 @@ from typing import override
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.services import BrokerService
@@ -44,7 +44,7 @@ class Inheritance(BrokerService):
 
     @override
     async def start(self) -> None:
-        self._tasks = [asyncio.create_task(self._run())]
+        self._tasks = [start_task(self._run())]
 
     @override
     async def close(self) -> None:

@@ -1,10 +1,10 @@
 """Requests to the client ports of the other nodes of the group."""
 
-import asyncio
 from collections.abc import Callable, Iterable
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import gather
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
@@ -35,7 +35,7 @@ class OtherNodes:
 
     async def ask_all(self, code: RequestCode, ext: dict[str, str] | None = None) -> list[bytes]:
         """Return the bodies of all successful responses."""
-        bodies = await asyncio.gather(*(self.ask(a, code, ext) for a in self._addresses()))
+        bodies = await gather(*(self.ask(a, code, ext) for a in self._addresses()))
         return [body for body in bodies if body is not None]
 
     async def close(self) -> None:

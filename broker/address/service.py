@@ -7,6 +7,7 @@ from typing import override
 
 from ledgermq.base.net.addresses import join_address, without_brackets
 from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import gather, start_task
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.services import BrokerService
@@ -65,7 +66,7 @@ class GroupAddress(BrokerService):
             CallerError: the shared socket cannot be opened.
         """
         await self._holder.start()
-        self._tasks = [asyncio.create_task(self._resolve()), asyncio.create_task(self._check())]
+        self._tasks = [start_task(self._resolve()), start_task(self._check())]
 
     @override
     def lead(self, ready: bool) -> None:
@@ -98,7 +99,7 @@ class GroupAddress(BrokerService):
         """Stop, and release the address."""
         for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*self._tasks, *self._wake_up.stop(), return_exceptions=True)
+        await gather(*self._tasks, *self._wake_up.stop(), return_exceptions=True)
         await self._holder.close()
         await self._others.close()
 

@@ -19,6 +19,7 @@ from typing import override
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.acceptor import Acceptor
 from ledgermq.base.net.listening import BACKLOG, EVERY_ADDRESS, cannot_listen
+from ledgermq.base.tasks import start_task
 from ledgermq.broker.config.fields import BrokerConfig
 
 from .holder import Holder
@@ -83,7 +84,7 @@ class SharedSocket(Holder):
             deadline = self._loop.time() + _OFFER_S
             while trouble := await self._obtain():
                 if isinstance(trouble, TimeoutError):
-                    self._obtaining = asyncio.create_task(self._obtain_later())
+                    self._obtaining = start_task(self._obtain_later())
                     return
                 if self._loop.time() > deadline:
                     advice = cannot_listen(self._host, self._ports[0], trouble)
@@ -227,7 +228,7 @@ class ExternalSocket(SharedSocket):
 
     @override
     async def start(self) -> None:
-        self._obtaining = asyncio.create_task(self._follow())
+        self._obtaining = start_task(self._follow())
 
     async def _follow(self) -> None:
         path = self._folder / offer_name(self._ports[0])

@@ -14,7 +14,7 @@ from contextlib import suppress
 from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.single_flight import SingleFlight
-from ledgermq.base.tasks import Tasks
+from ledgermq.base.tasks import Tasks, start_task
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.clients import HeartbeatChange
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
@@ -119,7 +119,7 @@ class WakeUp:
             before = after
         if after and verdict is Verdict.STALLED:
             self._commit_offsets(group, after)
-            self._waking[key] = asyncio.create_task(self._wake(group, client_id, lost))
+            self._waking[key] = start_task(self._wake(group, client_id, lost))
             self._waking[key].add_done_callback(lambda _: self._waking.pop(key))
 
     def _commit_offsets(self, group: str, report: ConsumerRunningInfo) -> None:

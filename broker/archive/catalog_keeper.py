@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.tasks import cancel_all, wait_up_to
+from ledgermq.base.tasks import cancel_all, gather, start_task, wait_up_to
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.state.archive_state import ArchiveState
 from ledgermq.broker.state.metadata import Metadata
@@ -103,7 +103,7 @@ class CatalogKeeper:
 
     def start(self) -> None:
         """Update the catalog in rounds from now on."""
-        self._tasks.append(asyncio.get_running_loop().create_task(self._run()))
+        self._tasks.append(start_task(self._run()))
 
     async def close(self) -> None:
         """Stop the rounds, and close the file."""
@@ -159,7 +159,7 @@ class CatalogKeeper:
         A listing only suggests what to fetch at once: it also has the orphans of deposed leaders.
         """
         names = [hole.directory, *await self._listed_before(hole)]
-        fetched = dict(zip(names, await asyncio.gather(*map(self._fetch, names)), strict=True))
+        fetched = dict(zip(names, await gather(*map(self._fetch, names)), strict=True))
         found: dict[str, Directory] = {}
         rest = [hole]
         while rest and rest[0].end_pos > expired_pos and rest[0].directory in fetched:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sized
 from typing import Any, Final, cast
 
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.tasks import cancel_all, shielded
+from ledgermq.base.tasks import cancel_all, shielded, start_task
 from ledgermq.broker.log.history import ArchiveReadError
 
 from .format import DamagedObjectError
@@ -73,7 +73,7 @@ class Downloads:
         await cancel_all(*tasks)
 
     def _start(self, key: Key, download: Callable[[], Awaitable[Sized]]) -> None:
-        self._pending[key] = asyncio.get_running_loop().create_task(self._run(key, download))
+        self._pending[key] = start_task(self._run(key, download))
 
     async def _run(self, key: Key, download: Callable[[], Awaitable[Sized]]) -> Sized:
         """Return the value, or the text of the error: there may be no reader to raise it to."""

@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, gather, start_task
 from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.registration import Registrar
@@ -58,10 +58,10 @@ class LeadershipTransfer:
         """
         if not await self._hand_over():
             return
-        moving = asyncio.create_task(wait_for_address())
+        moving = start_task(wait_for_address())
         moving.add_done_callback(lambda _: self._gate.changed.set())
         try:
-            await asyncio.gather(self._wait_for_routes(), self._forward_during(moving))
+            await gather(self._wait_for_routes(), self._forward_during(moving))
         finally:
             await cancel_all(moving)
         await self._forward_for_old_routes()
@@ -125,7 +125,7 @@ class LeadershipTransfer:
 
     async def _wait_for_routes(self) -> None:
         """Wait until name servers list the new leader: clients query them after the stop."""
-        asking = asyncio.create_task(self._registrar.wait_for_leader_elsewhere())
+        asking = start_task(self._registrar.wait_for_leader_elsewhere())
         asking.add_done_callback(lambda _: self._gate.changed.set())
         await self._wait(asking.done, _ROUTES_S)
         await cancel_all(asking)

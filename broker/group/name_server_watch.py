@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, gather, start_task
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.server import LogServer
@@ -52,7 +52,7 @@ class NameServerWatch:
     def check(self) -> None:
         """Start a check, unless one is running; call it every second."""
         if self._checking is None or self._checking.done():
-            self._checking = asyncio.get_running_loop().create_task(self._check())
+            self._checking = start_task(self._check())
 
     async def _check(self) -> None:
         others = [member for member in self._log.members.voters if member != self._log.core.self_id]
@@ -62,7 +62,7 @@ class NameServerWatch:
         self._misses += 1
         if self._misses < _MISSES or not self._node.ready:
             return
-        answers = await asyncio.gather(*map(self._is_better, others))
+        answers = await gather(*map(self._is_better, others))
         better = [member for member, is_better in zip(others, answers, strict=True) if is_better]
         if better and self._node.ready:
             log.warning(

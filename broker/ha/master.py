@@ -9,7 +9,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.listening import Listener, listen, stop_listening
 from ledgermq.base.net.tls.gate import TlsGate
-from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.base.tasks import Tasks, cancel_all, start_task
 from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.broker.standalone.known_slaves import Slave
@@ -106,7 +106,7 @@ class SlaveServer:
                 return
             pos = first_to_send(held, master.begin_pos, master.dispatched_pos)
             log.info("slave %s gets the log from %d on", name, pos)
-            sending = asyncio.get_running_loop().create_task(self._send(writer, slave, pos))
+            sending = start_task(self._send(writer, slave, pos))
             sending.add_done_callback(lambda _: writer.close())
             master.slaves.connected(slave)
             while True:

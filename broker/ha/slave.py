@@ -11,7 +11,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import split_address
 from ledgermq.base.net.dial import dial
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.log.record_head import START
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.rpc.security import PeerSecurity, no_secret, other_secret
@@ -93,7 +93,7 @@ class Follower:
 
     def start(self) -> None:
         """Connect to the master, and again whenever the connection is lost."""
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task = start_task(self._run())
 
     def found(self, master: MasterAddress) -> None:
         """Follow this master from the next connection on."""

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.tasks import cancel_all, wait_up_to
+from ledgermq.base.tasks import cancel_all, gather, start_task, wait_up_to
 from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.standalone.slave_room import SlaveRoom
 from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
@@ -145,7 +145,7 @@ async def committed_at(
     """Request the offsets that clients have committed at these slaves and their master lacks."""
     client = RemotingClient(sign=sign, tls=tls)
     try:
-        answers = await asyncio.gather(
+        answers = await gather(
             *(
                 ask(client, s, RequestCode.GET_ALL_CONSUMER_OFFSET, ConsumerOffsetTable)
                 for s in slaves
@@ -193,7 +193,7 @@ class TablesCopier:
     def start(self) -> None:
         """Copy now, then at intervals."""
         self._room.ask_master = self._ask_for_removals
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task = start_task(self._run())
 
     def copy_soon(self) -> None:
         """Copy without waiting for the interval, because the master is back or has a new topic."""

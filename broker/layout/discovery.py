@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.tasks import start_task
 from ledgermq.broker.state import layouts
 from ledgermq.remoting.bodies.layout import LayoutChange, TopicLayout
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -48,7 +49,7 @@ class Discovery:
         if self._has_keys(topic) and self._others.has_name_servers:
             self._unchecked.add(topic)
             if self._task is None or self._task.done():
-                self._task = asyncio.get_running_loop().create_task(self._run())
+                self._task = start_task(self._run())
 
     def stop(self) -> list[asyncio.Task[None]]:
         """Cancel the checks; return the tasks to wait for."""

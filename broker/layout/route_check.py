@@ -17,7 +17,7 @@ from typing import Final
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.remoting.bodies.layout import TopicLayout, layout_mark
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
@@ -65,7 +65,7 @@ class RouteCheck:
         if known == mark and mono_ms() - checked_ms < _VALID_MS:
             return True
         if topic not in self._checks:
-            task = asyncio.get_running_loop().create_task(self._check(topic, layout))
+            task = start_task(self._check(topic, layout))
             task.add_done_callback(lambda _: self._checks.pop(topic))
             self._checks[topic] = task
         return False

@@ -3,6 +3,8 @@
 import asyncio
 from abc import ABC, abstractmethod
 
+from ledgermq.base.tasks import gather, start_task
+
 
 class LeaderTask(ABC):
     """Runs `_run` while this node accepts messages."""
@@ -16,13 +18,13 @@ class LeaderTask(ABC):
             task.cancel()
         self._tasks.clear()
         if ready:
-            self._tasks.append(asyncio.get_running_loop().create_task(self._run()))
+            self._tasks.append(start_task(self._run()))
 
     async def close(self) -> None:
         """Stop."""
         tasks = self._tasks.copy()
         self.lead(ready=False)
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await gather(*tasks, return_exceptions=True)
 
     @abstractmethod
     async def _run(self) -> None:

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable
 
 from ledgermq.base.errors import PeerError
+from ledgermq.base.tasks import start_task
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.registration import Registrar
@@ -53,7 +54,7 @@ class TopicCreation:
         name = wanted.topic_name
         task = self.running.get(name)
         if task is None:
-            task = asyncio.get_running_loop().create_task(self._create(wanted))
+            task = start_task(self._create(wanted))
             self.running[name] = task
             task.add_done_callback(lambda _: self.running.pop(name))
         self._waiting += 1

@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import override
 
 from ledgermq.base.errors import LedgerMQError, StorageError
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
 from ledgermq.broker.log.record_checksum import is_damaged
@@ -171,7 +171,7 @@ class StandaloneDispatcher(Dispatched):
             return
         data = self._log.cached(self.applied, min(scan.CHUNK_BYTES, self._target - self.applied))
         if data is None:
-            self._task = asyncio.get_running_loop().create_task(self._read_and_apply())
+            self._task = start_task(self._read_and_apply())
         else:
             self._dispatch(data)
 

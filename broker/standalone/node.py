@@ -9,7 +9,7 @@ from typing import Any, Protocol, override
 
 from ledgermq.base.errors import LedgerMQError, PeerError, StorageError
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.tasks import Tasks, shielded
+from ledgermq.base.tasks import Tasks, gather, shielded
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
 from ledgermq.broker.log.node import BrokerNode, busy
@@ -395,4 +395,4 @@ class StandaloneNode(BrokerNode):
         self._offsets.clear()
         # An ended task stays there until the loop runs again, and `gather` would not let it run.
         while running := [task for task in self._saving if not task.done()]:
-            await asyncio.gather(*running, return_exceptions=True)
+            await gather(*running, return_exceptions=True)

@@ -12,7 +12,7 @@ from functools import partial
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.log_once import LogOnce
-from ledgermq.base.tasks import shielded
+from ledgermq.base.tasks import gather, shielded, start_task
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state.parts.users import UserMerge
 from ledgermq.broker.state.user_records import (
@@ -62,7 +62,7 @@ class UserChanges:
         Raises:
             PeerError: the change is invalid, or this node no longer leads.
         """
-        task = asyncio.ensure_future(self._change(name, edit, by_super, stamp))
+        task = start_task(self._change(name, edit, by_super, stamp))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         await shielded(task)
 
@@ -109,7 +109,7 @@ class UserChanges:
             received = (r.as_received(takes_copies=takes_copies) for r in records)
             news = [n for r in received if (n := self._store.record(r.name).news_in(r)).cells]
             storing = (self._node.change_user(UserMerge(change)) for change in news)
-            for error in await asyncio.gather(*storing, return_exceptions=True):
+            for error in await gather(*storing, return_exceptions=True):
                 if error is not None:
                     raise error
             return [change.name for change in news]
@@ -119,7 +119,7 @@ class UserChanges:
         if self._creating is not None:
             self._creating.cancel()
         missing = [user for user in users if user.name not in self._store.users]
-        self._creating = asyncio.create_task(self._create(missing)) if missing else None
+        self._creating = start_task(self._create(missing)) if missing else None
 
     async def _create(self, users: list[User]) -> None:
         once = LogOnce(log)

@@ -16,7 +16,7 @@ import msgspec
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.config.access import initial_users
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.layout.other_groups import OtherGroups
@@ -155,7 +155,7 @@ class UserSync(BrokerService):
 
     def _start(self, key: str, work: Callable[..., Coroutine[Any, Any, None]], *args: str) -> None:
         if key not in self._tasks and not self._is_closed:
-            self._tasks[key] = asyncio.create_task(work(*args))
+            self._tasks[key] = start_task(work(*args))
             self._tasks[key].add_done_callback(lambda _: self._tasks.pop(key))
 
     async def _find_sources(self) -> None:

@@ -1,6 +1,5 @@
 """Asks the leaders how consumer groups are doing, and stuck consumers for their stacks."""
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -11,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.tasks import gather, wait_up_to
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.health import (
     EVERY_GROUP,
@@ -133,7 +132,7 @@ async def _with_details(session: Session, group: str) -> dict[str, GroupHealth]:
     if not is_complete:
         names = await groups_in_use(session) if group == EVERY_GROUP else [group]
         missing = [name for name in names if name not in reports]
-        found = await asyncio.gather(*map(partial(_from_members, session), missing))
+        found = await gather(*map(partial(_from_members, session), missing))
         reports |= dict(zip(missing, found, strict=True))
     stacks = await _stacks(session, reports)
     return {name: health_of(name, reports[name], stacks.get(name, {})) for name in sorted(reports)}
@@ -159,7 +158,7 @@ async def _stacks(
         for position, cause in enumerate(reports[group].causes)
         if cause.kind == Kind.BLOCKING_MESSAGE and cause.clients
     )
-    await wait_up_to(_STACKS_S, asyncio.gather(*(ask(*b) for b in islice(blocked, _MAX_STACKS))))
+    await wait_up_to(_STACKS_S, gather(*(ask(*b) for b in islice(blocked, _MAX_STACKS))))
     return stacks
 
 

@@ -1,8 +1,8 @@
 """Finds messages by a key or by their sender's id, and tells what the result may lack."""
 
-import asyncio
 from dataclasses import dataclass, field
 
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import BrokerData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -73,7 +73,7 @@ async def query_key(
                 f"Start it. If it is gone for good: mqadmin retireGroup -b {name} --lost",
             )
         )
-    await asyncio.gather(*(_ask(session, group, header, result) for group in route.broker_datas))
+    await gather(*(_ask(session, group, header, result) for group in route.broker_datas))
     result.messages.sort(key=lambda message: (message.store_timestamp_ms, message.broker_name))
     if unique and result.messages:
         result.failures.clear()
@@ -123,7 +123,7 @@ async def by_unique_id(session: Session, topic: str | None, msg_id: str) -> KeyR
     topics = [topic] if topic else [t for t in await session.topics() if not t.startswith(_OWN)]
     queries = (query_key(session, one, msg_id, _USUAL_LIMIT, unique=True) for one in topics)
     result = KeyResult()
-    for one in await asyncio.gather(*queries):
+    for one in await gather(*queries):
         result.messages += one.messages
         result.limited += one.limited
         result.failures += one.failures

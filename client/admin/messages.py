@@ -1,6 +1,5 @@
 """Operations on stored messages: find them by key, by id or at a place; consume or recall one."""
 
-import asyncio
 from contextlib import aclosing
 from functools import partial
 from typing import NamedTuple
@@ -8,6 +7,7 @@ from typing import NamedTuple
 from ledgermq.base.checksum import crc32
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.net.addresses import join_address
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult, ConsumeQueueBody
 from ledgermq.remoting.bodies.route import BrokerData
@@ -88,7 +88,7 @@ async def by_offset_id(session: Session, offset_id: str) -> list[MessageExt]:
     ]
     outcomes: list[MessageExt | LedgerMQError | None] = []
     for asked in (owners, [group for group in groups if group not in owners]):
-        outcomes += await asyncio.gather(*(_ask_group(session, g, known.offset) for g in asked))
+        outcomes += await gather(*(_ask_group(session, g, known.offset) for g in asked))
         for found in outcomes:
             if isinstance(found, MessageExt) and found.offset_msg_id == offset_id.upper():
                 return [found]

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.bodies.stats import MessageQueue, OffsetWrapper, TopicStatsTable
@@ -238,7 +239,7 @@ async def _readers(session: Session, topic: str, leaders: Leaders) -> dict[str, 
             found[group] = await _queues(session, group, leaders=leaders)
     for group in filterfalse(is_broker_group, await groups_of(session, topic)):
         asked = (_queues(session, group, name, leaders) for name in (None, topic))
-        everything, own = await asyncio.gather(*asked)
+        everything, own = await gather(*asked)
         found[group] = {**everything, **own}
     return found
 
@@ -253,7 +254,7 @@ async def _deleted(session: Session, topic: str, leaders: Leaders) -> list[Effec
     code, header = RequestCode.GET_TOPIC_STATS_INFO, TopicRequest(topic=topic)
     absent = ResponseCode.TOPIC_NOT_EXIST
     asked = (session.find(address, code, TopicStatsTable, header, absent) for address in leaders)
-    tables = [table for table in await asyncio.gather(*asked) if table]
+    tables = [table for table in await gather(*asked) if table]
     stored = sum(at.max_offset - at.min_offset for t in tables for at in t.offset_table.values())
     found = [Effect(Kind.DELETES, "", topic, stored)]
     if any(t.lmq_has_delayed for t in tables) and not topic.startswith((RETRY_PREFIX, DLQ_PREFIX)):
@@ -312,7 +313,7 @@ async def _queues(
     if leaders is None:
         found = [await progress(session, group, topic)]
     else:
-        found = await asyncio.gather(*(progress_at(session, at, group, topic) for at in leaders))
+        found = await gather(*(progress_at(session, at, group, topic) for at in leaders))
     queues = {queue: at for stats in found for queue, at in stats.offset_table.items()}
     return queues if topic is None else _of_topic(queues, topic)
 
@@ -329,7 +330,7 @@ async def _offsets_at(
     leaders = present_leaders((await session.cluster_info()).broker_addr_table.values())
     asked = [queue for queue in queues if queue.broker_name in leaders]
     found = (offset_at(session, leaders[q.broker_name], q.topic, q.queue_id, at_ms) for q in asked)
-    return dict(zip(asked, await asyncio.gather(*found), strict=True))
+    return dict(zip(asked, await gather(*found), strict=True))
 
 
 async def _moves(

@@ -18,7 +18,7 @@ from ledgermq.base.errors import (
     RequestTimeoutError,
 )
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.tasks import gather, wait_up_to
 from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import (
@@ -308,7 +308,7 @@ class Session:
         if not leaders:
             await self.check_leaders()
             raise AdminError("no broker leads", "An election takes about a second. Try again")
-        results = await asyncio.gather(*(operation(self, address) for address in leaders.values()))
+        results = await gather(*(operation(self, address) for address in leaders.values()))
         return {name: r for name, r in zip(leaders, results, strict=True) if r is not None}
 
     # --- brokers ------------------------------------------------------------------------------

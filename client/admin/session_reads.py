@@ -1,10 +1,10 @@
 """Reads stored messages through a `Session`; no consumer offsets are changed."""
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import TopicRouteData, group_of
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -190,7 +190,7 @@ async def newest(
         return [message async for message in read_messages(session, queue, wanted, end - start)]
 
     queues = readable_queues(await session.route(topic), topic, None, None)
-    found = [message for part in await asyncio.gather(*map(of, queues)) for message in part]
+    found = [message for part in await gather(*map(of, queues)) for message in part]
     return newest_first(m for m in found if before is None or rank_of(m) < before)[:count]
 
 

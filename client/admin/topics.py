@@ -1,11 +1,11 @@
 """Operations on topics: their settings, and the offsets of their queues."""
 
-import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TypeGuard
 
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import (
     RESERVE_TIME_IN_EFFECT,
@@ -190,7 +190,7 @@ async def topic_offsets(
         AdminError: no broker answers, or one does not and there is no `on_silent`.
     """
     addresses = filter(None, map(readable_address, (await session.route(topic)).broker_datas))
-    results = await asyncio.gather(
+    results = await gather(
         *(queue_offsets(session, address, topic) for address in addresses),
         return_exceptions=on_silent is not None,
     )

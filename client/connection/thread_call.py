@@ -5,6 +5,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, Protocol
 
+from ledgermq.base.tasks import start_task
 from ledgermq.client.errors import ClientClosed
 
 # The longest wait of a thread that may be the main one. A signal does not interrupt a wait if it
@@ -54,7 +55,7 @@ class ThreadCall[T]:
 
     def start(self, work: Coroutine[Any, Any, T]) -> None:
         """Create the task; runs in the event loop."""
-        self._task = asyncio.create_task(work)
+        self._task = start_task(work)
         self._task.add_done_callback(self._end)
 
     def cancel(self) -> None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import ClientError
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
@@ -114,7 +115,7 @@ class KeyedSends:
             return
         # Otherwise later sends would overtake those that wait for a connection.
         leaders, connect = route.addresses(masters_only=True), self._instance.connect
-        await asyncio.gather(*(connect(a, _CONNECT_MS) for a in leaders), return_exceptions=True)
+        await gather(*(connect(a, _CONNECT_MS) for a in leaders), return_exceptions=True)
         self._masters = route.all_masters or self._masters
         is_offered = offered and route.mark == self._marks[0]
         self._marks = route.mark, offered if is_offered else route.mark

@@ -10,7 +10,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.look_up import slow_look_ups
 from ledgermq.base.shared_tasks import SharedTasks
-from ledgermq.base.tasks import current_task_cancelled, shielded
+from ledgermq.base.tasks import current_task_cancelled, gather, shielded
 from ledgermq.client.errors import (
     BrokerRefused,
     ClientClosed,
@@ -287,13 +287,13 @@ class Routes:
 
     async def cancel_requests(self) -> None:
         """Cancel the requests of a failed start: one that has not begun would connect again."""
-        await asyncio.gather(*self._fetching.cancel(), return_exceptions=True)
+        await gather(*self._fetching.cancel(), return_exceptions=True)
 
     async def close(self) -> None:
         """Cancel all requests and polls; later calls raise `ClientClosed`."""
         self._closed = True
         tasks = [*self._polling.cancel(), *self._fetching.cancel()]
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await gather(*tasks, return_exceptions=True)
 
     async def _poll(self, topic: str, broker_name: str | None) -> None:
         pause_ms = POLL_FIRST_MS

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from ledgermq.base.errors import CallerError, LedgerMQError
 from ledgermq.base.net.addresses import join_address
 from ledgermq.base.net.listening import cannot_listen
-from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.base.tasks import Tasks, cancel_all, start_task
 from ledgermq.dledger import advice
 from ledgermq.dledger.config import ServerCallbacks, ServerConfig
 from ledgermq.dledger.host import Host
@@ -110,7 +110,7 @@ class Replica:
         self.check()
         for work in (self.applier.run, self._tick, self._compact):
             self.tasks.start(self._guarded(work))
-        self._watching = self.loop.create_task(self._watch())
+        self._watching = start_task(self._watch())
         await asyncio.sleep(0)  # a task that has not started cannot catch its cancellation
 
     async def _watch(self) -> None:
@@ -176,7 +176,7 @@ class Replica:
     def close(self) -> asyncio.Task[None]:
         """Start to close the node, once; return the task that does it."""
         if self._closing is None:
-            self._closing = self.loop.create_task(self._close())
+            self._closing = start_task(self._close())
         return self._closing
 
     async def _close(self) -> None:

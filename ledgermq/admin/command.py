@@ -20,6 +20,7 @@ from ledgermq.base.net.addresses import (
     address_server_of,
     address_server_url,
 )
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.session import DEFAULT_TIMEOUT_MS, Session
 from ledgermq.client.arguments import DEFAULT_ADDRESS, name_servers
 from ledgermq.client.errors import AdminError, ClientError
@@ -98,7 +99,7 @@ class CommonOptions:
         """Say on stderr what changes are about to do, each effect once; then ask the question."""
         from ledgermq.client.admin.previews import preview  # noqa: PLC0415 (few commands need it)
 
-        found = await asyncio.gather(*map(preview, changes))
+        found = await gather(*map(preview, changes))
         for effect in dict.fromkeys(effect for effects in found for effect in effects):
             warn(str(effect))
         if self.question:

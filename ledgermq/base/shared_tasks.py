@@ -5,6 +5,8 @@ from collections.abc import Coroutine, Hashable
 from functools import partial
 from typing import Any
 
+from .tasks import start_task
+
 
 class SharedTasks[K: Hashable, T]:
     """At most one running task for each key; `len` is their number.
@@ -26,7 +28,7 @@ class SharedTasks[K: Hashable, T]:
 
     def start(self, key: K, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start the task of a key that has no running task."""
-        task = self._tasks[key] = asyncio.get_running_loop().create_task(work)
+        task = self._tasks[key] = start_task(work)
         task.add_done_callback(partial(self._remove, key))
         return task
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from .tasks import shielded
+from .tasks import shielded, start_task
 
 
 class SingleFlight[T]:
@@ -22,7 +22,7 @@ class SingleFlight[T]:
     async def run(self) -> T:
         """Return the result of a run that starts after this call."""
         if self._next is None:
-            self._next = asyncio.create_task(self._run_after(self._running))
+            self._next = start_task(self._run_after(self._running))
         # A cancelled caller must not cancel the run: others may wait for it.
         return await shielded(self._next)
 

@@ -1,8 +1,39 @@
-"""Background tasks: keep, cancel and wait for them."""
+"""Background tasks: start, keep, cancel and wait for them."""
 
 import asyncio
 from collections.abc import Awaitable, Coroutine, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+
+def start_task[T](work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+    """Start a task whose first step runs in a later loop iteration.
+
+    Our callers rely on that order, so the program's task factory is not used: it may start tasks
+    eagerly, and need not accept `eager_start=False`.
+    """
+    loop = asyncio.get_running_loop()
+    if loop.get_task_factory() is None:
+        return loop.create_task(work, name=name)  # a loop may have its own kind of tasks
+    return asyncio.Task(work, loop=loop, name=name)
+
+
+def _as_future[T](work: Awaitable[T]) -> asyncio.Future[T]:
+    if asyncio.isfuture(work):
+        return work
+    return start_task(work if asyncio.iscoroutine(work) else _awaited(work))
+
+
+async def _awaited[T](work: Awaitable[T]) -> T:
+    return await work
+
+
+if TYPE_CHECKING:
+    gather = asyncio.gather  # for the types of its results
+else:
+
+    def gather(*works: Awaitable[Any], return_exceptions: bool = False) -> asyncio.Future[Any]:
+        """Do what `asyncio.gather` does, but start the tasks with `start_task`."""
+        return asyncio.gather(*map(_as_future, works), return_exceptions=return_exceptions)
 
 
 class Tasks:
@@ -19,7 +50,7 @@ class Tasks:
 
     def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine in the background."""
-        task = asyncio.get_running_loop().create_task(work)
+        task = start_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
@@ -30,7 +61,7 @@ async def cancel_all(*tasks: asyncio.Future[Any] | None) -> None:
     running = [task for task in tasks if task is not None]
     for task in running:
         task.cancel()
-    await asyncio.gather(*running, return_exceptions=True)
+    await gather(*running, return_exceptions=True)
 
 
 def shielded[T](work: Awaitable[T]) -> asyncio.Future[T]:
@@ -38,7 +69,7 @@ def shielded[T](work: Awaitable[T]) -> asyncio.Future[T]:
 
     `asyncio.shield` would then log each failure of the work, also one that its owner handles.
     """
-    inner = asyncio.ensure_future(work)
+    inner = _as_future(work)
     if inner.done():
         return inner
     outer: asyncio.Future[T] = inner.get_loop().create_future()

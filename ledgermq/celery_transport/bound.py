@@ -13,6 +13,7 @@ from typing import Final
 
 from kombu.utils.json import loads
 
+from ledgermq.base.tasks import start_task
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.message import MessageExt
@@ -47,7 +48,7 @@ class BoundQueue:
             tags[BUS] = [queue_tag(self._queue), *tags[KEPT]]
         if sources := {source: " || ".join(some) for source, some in tags.items() if some}:
             tried = asyncio.Event()
-            self._reading = asyncio.create_task(self._read(sources, tried))
+            self._reading = start_task(self._read(sources, tried))
             self._reading.add_done_callback(lambda _: tried.set())
             await tried.wait()
 

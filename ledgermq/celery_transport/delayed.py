@@ -4,10 +4,10 @@ They wait in the brokers' timer wheel, among the delayed messages of all topics;
 `broker/delivery/delay_rules.py`. Java's brokers have no such topic, so nothing is found there.
 """
 
-import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Final
 
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.messages import recall
 from ledgermq.client.admin.session import Session
@@ -44,7 +44,7 @@ class DelayedTasks:
         count = 0
         async for handles in self.find(topic):
             recalls = (recall(self._session, leaders[h.broker_name], h) for h in handles)
-            count += sum(await asyncio.gather(*recalls))
+            count += sum(await gather(*recalls))
         return count
 
     async def _read(self, internal: str, topic: str) -> AsyncIterator[list[MessageExt]]:

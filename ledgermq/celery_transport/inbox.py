@@ -14,6 +14,7 @@ from typing import Final
 from kombu.utils.json import loads
 
 from ledgermq.base.clock import wall_ms
+from ledgermq.base.tasks import start_task
 from ledgermq.client.errors import ClientError
 from ledgermq.client.result import MessageQueue
 
@@ -55,7 +56,7 @@ class Inbox:
         self._expires_s = expires_s
         self._bindings = link.declared.bindings_of(queue)
         self._outage = outage_of(f"queue {queue}")
-        self._reading = asyncio.create_task(self._read())
+        self._reading = start_task(self._read())
 
     def stop(self) -> None:
         """Stop reading."""
@@ -65,7 +66,7 @@ class Inbox:
         """Restart reading with the current bindings, at the same offset so nothing is missed."""
         if self._link.inboxes.get(self._queue) is self:
             self.stop()
-            self._reading = asyncio.create_task(self._read())
+            self._reading = start_task(self._read())
 
     def _is_expired(self) -> bool:
         if self._expires_s is None or self._queue in self._link.listeners:
@@ -84,7 +85,7 @@ class Inbox:
                 for gone in readers.keys() - queues:
                     readers.pop(gone).cancel()
                 for new in queues - readers.keys():
-                    readers[new] = asyncio.create_task(self._read_queue(new, tags))
+                    readers[new] = start_task(self._read_queue(new, tags))
                 await asyncio.sleep(_ROUTE_S)
         finally:
             for reader in readers.values():

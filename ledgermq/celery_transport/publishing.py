@@ -1,8 +1,9 @@
 """Buffers the messages of `with producer.batch():`, and sends them concurrently."""
 
-import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
+
+from ledgermq.base.tasks import gather
 
 from .names import Payload
 
@@ -33,7 +34,7 @@ class Batch:
         waiting, self._waiting = self._waiting, []
 
         async def send_all() -> None:
-            await asyncio.gather(*(send() for send in waiting))
+            await gather(*(send() for send in waiting))
 
         self._call(send_all)
 

@@ -1,12 +1,12 @@
 """Receipt handles, which identify received messages, and the broker requests that use them."""
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple, Self
 
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import gather
 from ledgermq.client.consumer.pop.pop_handle import PopHandle
 from ledgermq.client.consumer.pop.renewal import MAX_IN_FLIGHT, RenewalQueue, Renewals, Schedule
 from ledgermq.client.errors import BrokerRefused, ClientError
@@ -203,4 +203,4 @@ async def renew_last(
             log.debug("%d messages were not renewed: %s", len(waiting) + 1, e)
             waiting.clear()
 
-    await asyncio.gather(*(work() for _ in range(min(len(waiting), MAX_IN_FLIGHT))))
+    await gather(*(work() for _ in range(min(len(waiting), MAX_IN_FLIGHT))))

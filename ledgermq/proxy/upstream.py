@@ -4,7 +4,7 @@ import asyncio
 from typing import Final, NamedTuple
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.tasks import cancel_all, shielded
+from ledgermq.base.tasks import cancel_all, shielded, start_task
 from ledgermq.client.errors import NameServerUnreachable
 from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.routing.instance import Instance
@@ -60,7 +60,7 @@ class Upstream:
             is_own = self._opening is None or self._opening.done()
             if self._opening is None or is_own:
                 left_ms = max(deadline_ms - mono_ms(), 1)
-                self._opening = asyncio.get_running_loop().create_task(self._start(left_ms))
+                self._opening = start_task(self._start(left_ms))
             try:
                 await shielded(self._opening)
             except NameServerUnreachable:

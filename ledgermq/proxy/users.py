@@ -12,7 +12,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.base.single_flight import SingleFlight
-from ledgermq.base.tasks import cancel_all, shielded
+from ledgermq.base.tasks import cancel_all, gather, shielded, start_task
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
@@ -72,7 +72,7 @@ class UserCache:
 
     def start(self) -> None:
         """Refresh the users in the background."""
-        self._task = asyncio.get_running_loop().create_task(self._keep_current())
+        self._task = start_task(self._keep_current())
 
     async def close(self) -> None:
         """Stop all requests."""
@@ -96,7 +96,7 @@ class UserCache:
         if name not in self._lookups:
             if len(self._lookups) >= _MAX_LOOKUPS:
                 raise Rejection(Code.TOO_MANY_REQUESTS, "too many users are being looked up")
-            task = self._lookups[name] = asyncio.create_task(self._look_up(name))
+            task = self._lookups[name] = start_task(self._look_up(name))
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
         await shielded(self._lookups[name])
 
@@ -124,7 +124,7 @@ class UserCache:
             for name in [n for n, used_ms in self._used_ms.items() if now_ms - used_ms > _IDLE_MS]:
                 del self.users[name], self._used_ms[name]
             work = [self._locate.run(), *map(self._refresh, self.users)] if self.users else []
-            await asyncio.gather(asyncio.sleep(_REFRESH_MS / 1000), *work)
+            await gather(asyncio.sleep(_REFRESH_MS / 1000), *work)
 
     async def _refresh(self, name: str) -> None:
         try:

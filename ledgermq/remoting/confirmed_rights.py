@@ -1,13 +1,12 @@
 """Asks the brokers whether an operator may change the name servers, which have no users."""
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import copy
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.tasks import gather, wait_up_to
 
 from .codes import RequestCode, ResponseCode
 from .command import RemotingCommand
@@ -36,5 +35,5 @@ async def ask_brokers(
             reply = await links.ask(check, _TIMEOUT_MS, brokers[address], address)
             replies[reply.code] = reply
 
-    await wait_up_to(_TIMEOUT_MS / 1000, asyncio.gather(*map(ask, brokers)))
+    await wait_up_to(_TIMEOUT_MS / 1000, gather(*map(ask, brokers)))
     return replies.get(ResponseCode.NO_PERMISSION) or replies.get(ResponseCode.SUCCESS)

@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
 from typing import Any
 
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 
 from .command import RemotingCommand
 
@@ -36,7 +36,7 @@ async def ask_in_turn(
         while left or waiting:
             if left:
                 address = left.pop(0)
-                waiting[asyncio.get_running_loop().create_task(outcome(address))] = address
+                waiting[start_task(outcome(address))] = address
             done, _ = await asyncio.wait(
                 waiting,
                 timeout=patience_s if left else None,

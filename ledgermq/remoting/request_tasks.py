@@ -7,6 +7,7 @@ from contextvars import ContextVar
 
 from ledgermq.base.errors import PeerError, shortened
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import start_task
 
 from .command import RemotingCommand, response
 from .response_codes import ResponseCode
@@ -69,7 +70,7 @@ class RequestTasks:
             remark = "[OVERLOAD]system busy, start flow control for a while"
             reply(command, response(ResponseCode.SYSTEM_BUSY, remark))
             return
-        task = asyncio.get_running_loop().create_task(self._finish(command, result, reply))
+        task = start_task(self._finish(command, result, reply))
         self._tasks.add(task)
         task.add_done_callback(lambda t: self._finished(t, command, result, on_change))
         if command.is_oneway:

@@ -6,6 +6,7 @@ from typing import Final
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.tasks import gather
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.members import Member
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
@@ -39,7 +40,7 @@ async def ask_members(
     known = clients.consumer_group(group)
     connected = list(known.members.items()) if known else []
     asked = connected if len(connected) <= MAX_ASKED else []
-    found = await asyncio.gather(*(_report_of(*one, group, turn) for one in asked))
+    found = await gather(*(_report_of(*one, group, turn) for one in asked))
     # A client has two connections if it dials the group address and the node's own.
     members = {
         (m.client_id, *map(m.info.properties.get, _OF_PROCESS)): m

@@ -1,10 +1,10 @@
 """Requests that create or update several topics or consumer groups."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
+from ledgermq.base.tasks import gather
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 
@@ -52,7 +52,7 @@ async def put_several[T](
         await budget.pause()
     stored = 0
     for at in range(0, len(found), _MAX_PENDING):
-        stored += sum(await asyncio.gather(*(store(*one) for one in found[at : at + _MAX_PENDING])))
+        stored += sum(await gather(*(store(*one) for one in found[at : at + _MAX_PENDING])))
     if not refused:
         return response(ResponseCode.SUCCESS)
     more = f"; and {len(refused) - _NAMED} more" if len(refused) > _NAMED else ""

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol, override
 
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.engine import BeforeRemoval, FindUnread, hold_nothing, keep_nothing
 from ledgermq.broker.retention.room.gauge import DiskGauge, ReadDisks
@@ -143,7 +143,7 @@ class StandaloneCleaner(Cleaner):
         self.gauge.measure()
         if self.carrier is not None:
             self.lead()
-        self._task = asyncio.create_task(self.gauge.repeat(self.check, self._on_stop))
+        self._task = start_task(self.gauge.repeat(self.check, self._on_stop))
 
     @override
     def _others_read_parcels(self) -> bool:

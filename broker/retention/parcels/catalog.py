@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.log.reader import Dispatched, RecordSource
 from ledgermq.broker.log.stored_message import MAX_BODY_AT, body_span
@@ -117,7 +117,7 @@ class Catalog:
         if own is None or self._next >= own.max_offset:
             return True
         if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._scan_quietly())
+            self._task = start_task(self._scan_quietly())
         return self._scanned == self._view.decided()
 
     async def _scan_quietly(self) -> None:

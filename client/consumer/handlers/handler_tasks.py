@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
+from ledgermq.base.tasks import gather, start_task
 from ledgermq.client.consumer.batch_handler import BatchHandler
 from ledgermq.client.consumer.handler import Handler
 from ledgermq.client.errors import ClientClosed
@@ -35,8 +36,7 @@ class HandlerTasks:
         self._batches = Batches(work, handler) if isinstance(handler, BatchHandler) else None
         self._stopping = False
         self._idle: set[asyncio.Task[None]] = set()
-        create = asyncio.get_running_loop().create_task
-        self._workers = {create(self._work()) for _ in range(concurrency)}
+        self._workers = {start_task(self._work()) for _ in range(concurrency)}
         work.workers.update(self._workers)
 
     async def finish(self, drain_timeout_s: float) -> None:
@@ -52,7 +52,7 @@ class HandlerTasks:
             raise
         finally:
             self.cancel()
-            outcomes = await asyncio.gather(*self._workers, return_exceptions=True)
+            outcomes = await gather(*self._workers, return_exceptions=True)
         for outcome in outcomes:
             if isinstance(outcome, Exception):
                 raise outcome

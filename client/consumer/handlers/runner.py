@@ -8,7 +8,7 @@ consumer pulls or pops.
 import asyncio
 from typing import Any
 
-from ledgermq.base.tasks import shielded
+from ledgermq.base.tasks import shielded, start_task
 from ledgermq.client.consumer.handler import Handler
 
 from .handler_tasks import HandlerTasks, Run
@@ -86,7 +86,7 @@ class Runner:
             if not work.has_kept_messages():
                 await self._disconnect()
             elif self._lingering is None:
-                self._lingering = asyncio.create_task(self._linger())
+                self._lingering = start_task(self._linger())
 
     async def _linger(self) -> None:
         await self.work.inbox.wait_while(self.work.has_kept_messages, self.work.max_keep_s)

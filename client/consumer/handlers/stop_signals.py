@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Protocol
 
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import start_task
 from ledgermq.client.errors import WrongLoop
 
 log = get_logger(__name__)
@@ -52,7 +53,7 @@ async def run_until(
         log.info("consumer of %s is stopping; a second signal exits at once", consumer.group)
         await consumer.close()
 
-    closing = asyncio.create_task(close_on_request())
+    closing = start_task(close_on_request())
     try:
         await run()
     finally:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import BrokerRefused, ClientError, NoLeader, RequestFailed
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.leader_calls import LeaderCalls
@@ -181,7 +182,7 @@ class SubscribedNames:
         request = self._request("replace", ())
         copies = (copy for copy in self._copies.values() if copy.names)
         sends = [self._send(copy, request, _OPTIONAL_MS) for copy in copies]
-        await asyncio.gather(*sends, return_exceptions=True)
+        await gather(*sends, return_exceptions=True)
 
     # --- broker groups ------------------------------------------------------------------------
 
@@ -234,7 +235,7 @@ class SubscribedNames:
         if copy.missed or _kept(copy.names) != self._names.keys():
             # The client may have lost a name since, or changed it through another mqproxy.
             others = (one for one in self._copies.values() if not (one is copy or one.is_behind))
-            await asyncio.gather(*map(self._refresh, others))
+            await gather(*map(self._refresh, others))
             for request in self._corrections(copy):
                 await self._correct(copy, request, timeout_ms)
         copy.misses, copy.is_new = copy.misses - misses, False

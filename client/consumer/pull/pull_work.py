@@ -1,12 +1,12 @@
 """Settles the messages of `Consumer`, for its handlers and its loops."""
 
-import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import override
 
 from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import gather
 from ledgermq.client.consumer.handlers.loop_exit import Outcome
 from ledgermq.client.consumer.handlers.work import Work
 from ledgermq.client.consumer.running_info import handler_info
@@ -83,7 +83,7 @@ class PullWork(Work[Received]):
                     " Loop over the consumer itself, or call message.ack()",
                     describe(received),
                 )
-        await asyncio.gather(*(self._settlement.failed(r, decision) for r in failed))
+        await gather(*(self._settlement.failed(r, decision) for r in failed))
 
     @override
     def acknowledge(self, received: Received) -> None:

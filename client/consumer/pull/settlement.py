@@ -6,7 +6,7 @@ from collections.abc import Callable
 from time import monotonic
 
 from ledgermq.base.logger import get_logger
-from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.tasks import gather, wait_up_to
 from ledgermq.client.consumer.handlers.retry_rules import MAX_LOCAL_DELAY_S, RetryRules, summary
 from ledgermq.client.decisions import DELAY_LEVELS_S
 from ledgermq.client.errors import ClientError
@@ -95,7 +95,7 @@ class Settlement:
         for received, _ in waiting:
             del self._waiting[id(received)]
         now_s = monotonic()
-        await asyncio.gather(*(self._send_back(r, _level(due_s - now_s)) for r, due_s in waiting))
+        await gather(*(self._send_back(r, _level(due_s - now_s)) for r, due_s in waiting))
 
     async def close(self) -> None:
         """Send back the messages that wait for their delay, and await those under way."""
@@ -104,7 +104,7 @@ class Settlement:
             self._send_back_waiting(received)
         try:
             # What is not sent back in time stays unacknowledged, and is delivered again too.
-            await wait_up_to(self._timeout_ms / 1000, asyncio.gather(*self._tasks))
+            await wait_up_to(self._timeout_ms / 1000, gather(*self._tasks))
         finally:
             for timer in self._timers:
                 timer.cancel()

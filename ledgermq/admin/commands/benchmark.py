@@ -20,6 +20,7 @@ from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.duration import Duration
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import gather, start_task
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.names import BENCHMARK_TOPIC
 
@@ -159,7 +160,7 @@ async def _run(
             await asyncio.sleep(interval_s)
             end_interval()
 
-    reporting = asyncio.create_task(report())
+    reporting = start_task(report())
     try:
         async with asyncio.timeout(duration_s):
             await load
@@ -203,7 +204,7 @@ async def _produce(
 
     async with Producer("benchmark_producer", where) as producer:
         await send_one(producer)  # creates the topic; an error ends the benchmark
-        await asyncio.gather(*(send_all(producer) for _ in range(tasks)))
+        await gather(*(send_all(producer) for _ in range(tasks)))
 
 
 async def _consume(

@@ -16,6 +16,7 @@ from ledgermq.admin.options import BROKER_NAME, CONFIG_FILE
 from ledgermq.admin.restore.copies import send_request
 from ledgermq.base.checksum import crc32
 from ledgermq.base.clock import wall_ms
+from ledgermq.base.tasks import gather
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
@@ -189,7 +190,7 @@ async def _last_shared(session: Session, name: str, log: LogFiles, since_ms: int
         ]
         while some := own[-_COMPARED_AT_ONCE:]:
             del own[-_COMPARED_AT_ONCE:]
-            results = await asyncio.gather(*(is_shared(*record) for record in some))
+            results = await gather(*(is_shared(*record) for record in some))
             if shared := [pos for (pos, *_), result in zip(some, results, strict=True) if result]:
                 return shared[-1]
             if some[0][0] < begin and not since_ms:

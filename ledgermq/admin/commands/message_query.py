@@ -3,7 +3,6 @@
 Columns and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -23,6 +22,7 @@ from ledgermq.admin.options import (
 from ledgermq.admin.output import Cell, Columns
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.addresses import join_address
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.connections import connected_consumers
 from ledgermq.client.admin.groups import groups_of, progress
 from ledgermq.client.admin.key_queries import KeyResult, by_unique_id, query_key
@@ -265,7 +265,7 @@ async def _tracks(session: Session, message: MessageExt) -> list[tuple[str, str]
 async def _all_tracks(session: Session, message: MessageExt) -> list[tuple[str, str]]:
     """Return what each consumer group of the topic has done with the message."""
     names = await groups_of(session, message.topic)
-    states = await asyncio.gather(*(_track(session, message, group) for group in names))
+    states = await gather(*(_track(session, message, group) for group in names))
     return list(zip(names, states, strict=True))
 
 

@@ -11,6 +11,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.address_server import fetch
 from ledgermq.base.net.addresses import join_address, split_address
 from ledgermq.base.net.tls.contexts import client_tls
+from ledgermq.base.tasks import gather
 from ledgermq.broker.config.access import read_access
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.store_tools.completeness import Committed, refuse_uncompared
@@ -45,7 +46,7 @@ async def committed_elsewhere(
         tls=tls,
     )
     async with session:
-        own, listed = await asyncio.gather(_own_status(session, config), _listed(session, config))
+        own, listed = await gather(_own_status(session, config), _listed(session, config))
         addresses = sorted((listed | {own.leader if own else ""}) - {"", config.address})
         others = []
         for address, status in (await runtime_infos(session, addresses)).items():
@@ -84,7 +85,7 @@ async def _refuse_unless_stopped(places: Iterable[tuple[str, int]], *, is_runnin
         writer.close()
         return f"the node at {address} runs, but has not reported its log"
 
-    if reason := next(filter(None, await asyncio.gather(*starmap(knock, places))), ""):
+    if reason := next(filter(None, await gather(*starmap(knock, places))), ""):
         refuse_uncompared(reason)
 
 

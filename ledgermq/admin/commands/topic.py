@@ -3,7 +3,6 @@
 Columns, formats and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Mapping
 
@@ -15,6 +14,7 @@ from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import ROUTE_CLUSTER, TOPIC, local_time
 from ledgermq.admin.output import Table
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.connections import consumers_at
 from ledgermq.client.admin.groups import group_table, stored_offsets
 from ledgermq.client.admin.session import Session, readable_address
@@ -94,7 +94,7 @@ async def _topic_group_pairs(session: Session, addr: str) -> set[tuple[str, str]
     """
     found = set(await stored_offsets(session, addr))
     others = (await group_table(session, addr)).keys() - {group for _, group in found}
-    connected = await asyncio.gather(*(consumers_at(session, addr, group) for group in others))
+    connected = await gather(*(consumers_at(session, addr, group) for group in others))
     for group, consumers in zip(others, connected, strict=True):
         found.update(
             (topic, group) for topic in (consumers.subscription_table if consumers else ())

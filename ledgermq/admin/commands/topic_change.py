@@ -3,7 +3,6 @@
 Flags and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -12,6 +11,7 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin import name_servers, previews
 from ledgermq.client.admin.hidden_messages import reporting_queues
 from ledgermq.client.admin.layouts import first_layout
@@ -270,7 +270,7 @@ async def delete_topic(common: CommonOptions, cluster: str, texts: Sequence[str]
         await common.preview(
             *(previews.of_topic_deletion(session, topic, leaders.values()) for topic in topics)
         )
-        outcomes = await asyncio.gather(
+        outcomes = await gather(
             *(_delete(session, common, leaders, cluster, topic) for topic in topics)
         )
     if common.as_json:

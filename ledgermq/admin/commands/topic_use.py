@@ -3,7 +3,6 @@
 Columns and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
-import asyncio
 from collections.abc import Iterable
 
 import click
@@ -13,6 +12,7 @@ from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import TOPIC
 from ledgermq.admin.output import Columns
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.brokers import message_counts
 from ledgermq.client.admin.groups import groups_at, progress_at
 from ledgermq.client.admin.session import Session, present_leaders
@@ -98,7 +98,7 @@ async def stats_all(common: CommonOptions, only_active: bool, topic: str | None)
     async with common.session() as session:
         topics = [topic.strip()] if topic else await session.topics()
         shown = [name for name in topics if not name.startswith((RETRY_PREFIX, DLQ_PREFIX))]
-        found = await asyncio.gather(*(_usage(session, name) for name in shown))
+        found = await gather(*(_usage(session, name) for name in shown))
     rows = [row for rows in found for row in rows if not only_active or _is_active(row)]
     output.show(_STATS.table(rows), as_json=common.as_json)
 

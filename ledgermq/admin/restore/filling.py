@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ledgermq.admin.cluster.facts import Broker
 from ledgermq.base.clock import wall_ms
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, gather, start_task
 from ledgermq.broker.archive.past_topic import PastTopic
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.client.admin.failover import despite_failover
@@ -181,8 +181,8 @@ class Filling:
 
 async def _together(steps: Iterable[Coroutine[Any, Any, None]]) -> None:
     """Run steps concurrently; the first error cancels the others."""
-    tasks = [asyncio.create_task(step) for step in steps]
+    tasks = [start_task(step) for step in steps]
     try:
-        await asyncio.gather(*tasks)
+        await gather(*tasks)
     finally:
         await cancel_all(*tasks)

@@ -10,6 +10,7 @@ import socket
 from functools import lru_cache
 
 from ledgermq.base.errors import CallerError
+from ledgermq.base.tasks import gather
 
 from .addresses import is_loopback, split_address
 
@@ -49,4 +50,4 @@ async def is_loopback_host(ip: str) -> bool:
             return False
         return any(info[4][0] == ip for info in found)
 
-    return any(await asyncio.gather(*map(has_ip, names)))
+    return any(await gather(*map(has_ip, names)))

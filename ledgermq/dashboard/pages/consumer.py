@@ -1,6 +1,5 @@
 """One consumer group: its lag over the last hour, its queues and its members."""
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -9,7 +8,7 @@ from itertools import groupby
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.tasks import gather, wait_up_to
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.connections import connected_consumers, running_info
 from ledgermq.client.admin.groups import group_settings
@@ -52,7 +51,7 @@ _MEMBERS_S = 2.0
 async def consumer(ask: Ask) -> Page:
     """Show the state, its causes, the queues and the members."""
     t, group = ask.t, ask.value("group")
-    queues, members, health, stuck, settings = await asyncio.gather(
+    queues, members, health, stuck, settings = await gather(
         ask.admin.lag(group),
         connected_consumers(ask.session, group),
         group_health(ask.session, group),
@@ -116,7 +115,7 @@ async def _infos(ask: Ask, group: str, ids: Sequence[str]) -> dict[str, Consumer
         with suppress(LedgerMQError):
             found[client_id] = await running_info(ask.session, group, client_id)
 
-    await wait_up_to(_MEMBERS_S, asyncio.gather(*map(add, ids)))
+    await wait_up_to(_MEMBERS_S, gather(*map(add, ids)))
     return found
 
 

@@ -1,7 +1,6 @@
 """The list of consumer groups."""
 
-import asyncio
-
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.connections import connected_consumers
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.groups import groups_in_use, progress
@@ -18,13 +17,11 @@ from .consumer_health import cause_badges, lag_time, state_badge, troubled_group
 async def consumers(ask: Ask) -> Page:
     """Show each group with its members, its lag and its state; those with a problem first."""
     t = ask.t
-    names, (reports, _) = await asyncio.gather(
-        groups_in_use(ask.session), leader_reports(ask.session)
-    )
+    names, (reports, _) = await gather(groups_in_use(ask.session), leader_reports(ask.session))
     troubled = set(troubled_groups(reports))
     found = ask.matching(sorted({*names, *reports}, key=lambda name: (name not in troubled, name)))
     shown, pager = ask.page_of("/consumers", found)
-    rows = await asyncio.gather(*(_row(ask, group, reports.get(group)) for group in shown))
+    rows = await gather(*(_row(ask, group, reports.get(group)) for group in shown))
     columns = [
         Column(t("consumer_group")),
         Column(t("members"), right=True),
@@ -44,7 +41,7 @@ async def consumers(ask: Ask) -> Page:
 
 
 async def _row(ask: Ask, group: str, report: GroupReport | None) -> list[object]:
-    stats, members = await asyncio.gather(
+    stats, members = await gather(
         progress(ask.session, group), connected_consumers(ask.session, group)
     )
     lag = sum(o.lag for o in stats.offset_table.values())

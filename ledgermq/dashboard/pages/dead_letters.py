@@ -1,11 +1,11 @@
 """Messages that consumers have failed to process too often, by consumer group."""
 
-import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
 
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.dead_letters import DeadLetter
 from ledgermq.client.admin.messages import place_of
 from ledgermq.client.admin.replay import unreplayed_offsets
@@ -49,7 +49,7 @@ async def dead_letters(ask: Ask) -> Page:
     topics = [name for name in await ask.session.topics() if name.startswith(DLQ_PREFIX)]
     found = [topic.removeprefix(DLQ_PREFIX) for topic in ask.matching(topics)]
     shown, pager = ask.page_of("/dead-letters", found)
-    rows = await asyncio.gather(*(_row(ask, name) for name in shown))
+    rows = await gather(*(_row(ask, name) for name in shown))
     columns = [Column(t("consumer_group")), Column(t("messages"), right=True),
                Column(t("not_redelivered"), right=True), Column(t("last_message"))]  # fmt: skip
     empty = Empty(t("no_dead_letters"), t("no_dead_letters_next"))

@@ -1,9 +1,9 @@
 """The page of one message: properties, body, producer and consumer groups."""
 
-import asyncio
 import re
 from collections.abc import Container
 
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.groups import groups_of
 from ledgermq.client.admin.messages import by_key, message_at, place_of
 from ledgermq.client.admin.traces import Report, reports
@@ -40,9 +40,7 @@ async def message(ask: Ask) -> Page:
     """Show the message at a place."""
     t = ask.t
     found = await message_at(ask.session, place_in(ask))
-    told, consumed = await asyncio.gather(
-        reports(ask.session, found.msg_id), _consumption(ask, found)
-    )
+    told, consumed = await gather(reports(ask.session, found.msg_id), _consumption(ask, found))
     facts = {
         t("topic"): Link(found.topic, url("/topic", name=found.topic)),
         t("message_id"): Code(found.msg_id),
@@ -96,7 +94,7 @@ async def _consumption(ask: Ask, found: MessageExt) -> list[object]:
     t = ask.t
     groups, more = ask.first_of(await groups_of(ask.session, found.topic), ROWS)
     topics = await ask.session.topics()
-    states = await asyncio.gather(*(_state(ask, found, group, topics) for group in groups))
+    states = await gather(*(_state(ask, found, group, topics) for group in groups))
     rows = [
         [Link(group, url("/consumer", group=group)), Badge(t(f"message_{state}"), _TONES[state]),
          t(f"message_{state}_hint")]

@@ -1,10 +1,10 @@
 """The page of one topic: queues, consumer groups, and forms that add or remove queues."""
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial
 
 from ledgermq.base.clock import wall_ms
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.brokers import message_counts
 from ledgermq.client.admin.groups import groups_of
@@ -45,7 +45,7 @@ def permission(ask: Ask, bits: int) -> Badge:
 async def topic(ask: Ask) -> Page:
     """Show queues, consumers and route."""
     t, name, session = ask.t, ask.value("name"), ask.session
-    settings, offsets, groups, systems, counts = await asyncio.gather(
+    settings, offsets, groups, systems, counts = await gather(
         topic_configs(session, name),
         topic_offsets(session, name),
         groups_of(session, name),
@@ -55,7 +55,7 @@ async def topic(ask: Ask) -> Page:
     system = set().union(*systems.values())
     per_second = sum(count.stats_minute.tps for count in counts.values())
     shown, pager = ask.page_of("/topic", groups)
-    lags = dict(zip(shown, await asyncio.gather(*(ask.admin.lag(g, name) for g in shown)),
+    lags = dict(zip(shown, await gather(*(ask.admin.lag(g, name) for g in shown)),
                     strict=True))  # fmt: skip
     config = next(iter(settings.values()))
     queues = [
@@ -102,7 +102,7 @@ async def _last_day(ask: Ask, offsets: Mapping[MessageQueue, TopicOffset]) -> in
         return max(0, offsets[queue].max_offset - await offset_at(ask.session, *place, since_ms))
 
     used = (q for q, o in offsets.items() if o.last_update_timestamp >= since_ms)
-    return ask.total(sum(await asyncio.gather(*(of(q) for q in used if q.broker_name in leaders))))
+    return ask.total(sum(await gather(*(of(q) for q in used if q.broker_name in leaders))))
 
 
 def _retention(ask: Ask, config: TopicConfig) -> Figure:

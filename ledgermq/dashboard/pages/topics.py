@@ -1,9 +1,9 @@
 """The list of topics."""
 
-import asyncio
 from collections.abc import Sequence
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.topics import system_topics, topic_offsets, topic_table
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import Ask, page
@@ -22,14 +22,14 @@ async def topics(ask: Ask) -> Page:
     """Show the topics of one kind."""
     t = ask.t
     at_leaders = ask.session.at_leaders
-    by_broker, systems = await asyncio.gather(at_leaders(topic_table), at_leaders(system_topics))
+    by_broker, systems = await gather(at_leaders(topic_table), at_leaders(system_topics))
     tables = {broker: table.topic_config_table for broker, table in by_broker.items()}
     system = set().union(*systems.values())
     kind = ask.choice("kind", _KINDS)
     names = set[str]().union(*tables.values())
     found = sorted(name for name in ask.matching(names) if kind_of(name, system) == kind)
     shown, pager = ask.page_of("/topics", found)
-    rows = await asyncio.gather(
+    rows = await gather(
         *(
             _row(ask, name, [table[name] for table in tables.values() if name in table])
             for name in shown

@@ -1,7 +1,6 @@
 """The users of a cluster, the rules of one user, and the actions that change them."""
 
-import asyncio
-
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.brokers import broker_config
 from ledgermq.client.admin.users import UserSettings
 from ledgermq.client.errors import AdminError
@@ -88,7 +87,7 @@ async def _unchecked(ask: Ask, cluster: str | None) -> list[Notice]:
     leaders = [
         b for b in ask.watch.brokers.values() if b.leads and cluster in {None, "", b.cluster}
     ]
-    configs = await asyncio.gather(*(broker_config(ask.session, b.address) for b in leaders))
+    configs = await gather(*(broker_config(ask.session, b.address) for b in leaders))
     pairs = zip(leaders, configs, strict=True)
     off = sorted(b.group for b, keys in pairs if keys.get("authenticationEnabled") != "true")
     return [Notice(ask.t("users_off", groups=", ".join(off)))] if off else []

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, Self
 
-from ledgermq.base.tasks import shielded
+from ledgermq.base.tasks import shielded, start_task
 
 
 class Fault:
@@ -40,7 +40,7 @@ class AsyncFault:
         self._causing = self._cause(cause)
 
     async def _cause(self, cause: Callable[[], Fault]) -> None:
-        thread = asyncio.create_task(asyncio.to_thread(cause))
+        thread = start_task(asyncio.to_thread(cause))
         try:
             self._fault = await shielded(thread)
         except asyncio.CancelledError:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.base.tasks import start_task
 from ledgermq.client.errors import NoLeader
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.popped import Popped
@@ -52,7 +53,7 @@ async def pop_at_any(
     try:
         for name in sorted(names, key=lambda n: (not reachable_leader(client, route, n), random())):
             is_empty = asyncio.Future[None]()
-            polls.append(asyncio.create_task(poll(name, is_empty)))
+            polls.append(start_task(poll(name, is_empty)))
             if first := await _next_end(polls, _HEAD_START_S, is_empty):
                 return first
         first = await _first_messages(polls)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import gather
 from ledgermq.client.errors import NoLeader
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.clients.consumer import Consumer
@@ -119,4 +120,4 @@ async def _others_have_messages(client: Consumer, own: PopMessageRequest, broker
             return False
 
     asked = sample(others, min(len(others), _MAX_ASKED))
-    return any(await asyncio.gather(*(has_messages(*source) for source in asked)))
+    return any(await gather(*(has_messages(*source) for source in asked)))

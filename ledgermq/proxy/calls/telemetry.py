@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import start_task
 from ledgermq.client.errors import ClientError
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.accounts import Accounts
@@ -53,7 +54,7 @@ async def telemetry(caller: Caller, call: Call, accounts: Accounts) -> None:
                 if caller.traits.loses_early_settings:
                     if resending is not None:
                         resending.cancel()
-                    resending = asyncio.create_task(_resend(settings, call))
+                    resending = start_task(_resend(settings, call))
                 await call.drain()
             elif isinstance(client, Consumer):
                 _pass_stack_trace(client, command)

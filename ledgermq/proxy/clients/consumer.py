@@ -8,6 +8,7 @@ from typing import Final, override
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import gather
 from ledgermq.client.consumer.pop.renewal import Held, RenewalQueue
 from ledgermq.client.consumer.pop.subscribed_names import SubscribedNames
 from ledgermq.client.subscription import Subscription
@@ -167,7 +168,7 @@ class Consumer(Client):
             own = renew_last(
                 self.calls, lasting, longest_renewal_ms(self._config), is_released=False
             )
-            await asyncio.gather(own, self.inherited.close(hands_over=True))
+            await gather(own, self.inherited.close(hands_over=True))
         elif end is End.SILENT and receipts:
             # A message that crashes its consumer would otherwise return for ever, unnoticed.
             log.warning(

@@ -14,14 +14,14 @@ because behind an L7 balancer a consumer connects again and again. There are two
 """
 
 import os
-from asyncio import gather, sleep
+from asyncio import sleep
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.base.tasks import Tasks, cancel_all, gather
 from ledgermq.client.errors import BrokerRefused, ClientError, TopicNotFound
 from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.config import ProxyConfig

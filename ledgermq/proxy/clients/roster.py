@@ -17,7 +17,7 @@ from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.release import RELEASE
-from ledgermq.base.tasks import cancel_all, wait_up_to
+from ledgermq.base.tasks import cancel_all, gather, start_task, wait_up_to
 from ledgermq.client.errors import TopicNotFound
 from ledgermq.client.routing.instance import HEARTBEAT_S
 from ledgermq.client.subscription import Subscription
@@ -111,7 +111,7 @@ class Roster:
             self._entries[consumer] = _Entry(seat)
         self._entries[consumer].due_ms = 0
         self._changed.set()
-        self._task = self._task or asyncio.get_running_loop().create_task(self._repeat())
+        self._task = self._task or start_task(self._repeat())
 
     def follow_routes(self) -> None:
         """Register the consumers whose topics have other leaders now."""
@@ -134,7 +134,7 @@ class Roster:
             )
             for connection in filter(None, map(seat.client.peek, entry.known_at))
         )
-        await asyncio.gather(*requests, return_exceptions=True)
+        await gather(*requests, return_exceptions=True)
         for route in filter(None, map(routes.cached, consumer.subscriptions)):
             if route.provisional:
                 routes.forget(route.topic)  # it would be looked up each second
@@ -187,7 +187,7 @@ class Roster:
         due = [(c, e) for c, e in self._entries.items() if e.due_ms <= now_ms and e.task is None]
         for consumer, entry in due[:_MAX_STARTS]:
             entry.due_ms = now_ms + int(HEARTBEAT_S * 1000)
-            entry.task = asyncio.get_running_loop().create_task(self._beat(consumer, entry))
+            entry.task = start_task(self._beat(consumer, entry))
         if len(due) > _MAX_STARTS:
             self._changed.set()
 
@@ -205,7 +205,7 @@ class Roster:
             entry.leaders = self._leaders_of(consumer)
             entry.known_at |= entry.leaders
             beats = (self._send(consumer, entry.seat, address) for address in entry.leaders)
-            is_done = all(await asyncio.gather(*beats))
+            is_done = all(await gather(*beats))
             if not entry.leaders:  # an election; a consumer that does not pop refreshes no route
                 for topic in filter(routes.cached, consumer.subscriptions):
                     routes.refresh_in_background(topic)

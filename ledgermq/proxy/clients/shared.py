@@ -11,7 +11,7 @@ from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.base.tasks import Tasks, cancel_all, gather
 from ledgermq.client.errors import ClientError
 from ledgermq.client.routing.instance import Identity, Instance
 from ledgermq.client.routing.route_table import TopicRoute
@@ -98,5 +98,5 @@ class Shared:
         await self.roster.close()
         await cancel_all(self._preparing)
         await asyncio.sleep((self.cancelled_ms + _LATE_POP_MS - mono_ms()) / 1000)
-        await asyncio.gather(*self.jobs)
-        await asyncio.gather(self.upstream.close(), self.bulk.close())
+        await gather(*self.jobs)
+        await gather(self.upstream.close(), self.bulk.close())

@@ -8,7 +8,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.last_entries import LastEntries
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.tasks import Tasks
+from ledgermq.base.tasks import Tasks, gather
 from ledgermq.client.consumer.pop.renewal import RenewalQueue
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
@@ -162,6 +162,6 @@ class Clients:
             self._timer.cancel()
         for client in self.all():
             self.drop(client, End.STOP)
-        await asyncio.gather(*self._closing, return_exceptions=True)
+        await gather(*self._closing, return_exceptions=True)
         self._close_unused()
-        await asyncio.gather(*self._closing, return_exceptions=True)
+        await gather(*self._closing, return_exceptions=True)

@@ -10,6 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import start_task
 
 from .call import BatchHandlers, GrpcError, GrpcStatus, Serve
 from .events import OpenedWhole
@@ -72,7 +73,7 @@ class GrpcCall(Struct, eq=False):
             handler(self._whole)
 
     def run(self, work: Callable[[], Awaitable[None]]) -> None:
-        self.task = asyncio.get_running_loop().create_task(self._run(work))
+        self.task = start_task(self._run(work))
 
     async def _run(self, work: Callable[[], Awaitable[None]]) -> None:
         try:

@@ -9,7 +9,7 @@ from ledgermq.base.errors import CallerError, LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import MAX_PORT
 from ledgermq.base.outage import Outage
-from ledgermq.base.tasks import Tasks, wait_up_to
+from ledgermq.base.tasks import Tasks, gather, wait_up_to
 from ledgermq.client.admin.session import require_success
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
@@ -89,7 +89,7 @@ class Directory:
             await self._client.close()
 
     async def _poll(self) -> None:
-        infos = await asyncio.gather(*map(self._cluster_info, self.name_servers))
+        infos = await gather(*map(self._cluster_info, self.name_servers))
         self.name_servers = sorted(self.name_servers, key=self._outage.is_failing)
         brokers = [broker for info in infos for broker in info.broker_addr_table.values()]
         former = {a: n.broker_name for i in infos for a, n in (i.lmq_former_nodes or {}).items()}

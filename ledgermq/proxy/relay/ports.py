@@ -5,7 +5,6 @@ relay. So the name servers store a *claim* "NUMBER:GROUP" for each port. Relays 
 the union of all name servers is the truth. A number that two groups have claimed is not used.
 """
 
-import asyncio
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
@@ -13,6 +12,7 @@ from itertools import count
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.tasks import gather
 from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -68,7 +68,7 @@ async def register(
 
 
 async def _read_all(ask: Ask, servers: Sequence[str]) -> dict[str, set[Claim]]:
-    found = await asyncio.gather(*(_read(ask, server) for server in servers))
+    found = await gather(*(_read(ask, server) for server in servers))
     return {s: claims for s, claims in zip(servers, found, strict=True) if claims is not None}
 
 

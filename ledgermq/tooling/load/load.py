@@ -13,7 +13,7 @@ from typing import Self
 
 from ledgermq import Admin, Consumer, MessageExt, MessageQueue, Producer, Reader, SendResult
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.tasks import cancel_all
+from ledgermq.base.tasks import cancel_all, gather, start_task
 from ledgermq.client.errors import TopicNotFound
 from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.waiting import wait_for
@@ -149,7 +149,7 @@ class Load:
             self._crash, self.problem = e, str(e)
 
     async def _until_closed(self) -> None:
-        work = asyncio.create_task(self._work())
+        work = start_task(self._work())
         while not work.done() and not self._ends.is_set():
             await asyncio.wait([work], timeout=_POLL_S)
         if work.done():
@@ -170,9 +170,9 @@ class Load:
             with suppress(LedgerMQError):  # It keeps this route, also if the name server dies.
                 await reader.queues(topic)
             if self._shape.consumes:
-                consuming = asyncio.create_task(self._consume(reader))
+                consuming = start_task(self._consume(reader))
                 clients.push_async_callback(cancel_all, consuming)
-            await asyncio.gather(*(self._send(producer) for _ in range(self._shape.senders)))
+            await gather(*(self._send(producer) for _ in range(self._shape.senders)))
             if not self._shape.body:
                 await self._check(producer, reader)
 
@@ -234,7 +234,7 @@ class Load:
 
         topic, group = self._shape.topic, self._shape.consumer_group
         async with Consumer(group, topic, self._name_servers, start="earliest") as consumer:
-            receiving = asyncio.create_task(consumer.run(receive))
+            receiving = start_task(consumer.run(receive))
             try:
                 while not (await asyncio.wait([receiving], timeout=_LATE_S))[0]:
                     end_s = time.monotonic() - _LATE_S

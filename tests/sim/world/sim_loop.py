@@ -157,6 +157,9 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._tasks.add(task)
         return task
 
+    def get_task_factory(self) -> None:
+        """Return None: `create_task` creates all tasks."""
+
     def drop_tasks(self) -> None:
         """End the coroutines of a dead process now, not when they are collected.
 

@@ -3,11 +3,11 @@
 They are no findings, because a handler may reject messages on purpose.
 """
 
-import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import topic_offsets
 from ledgermq.remoting.names import DLQ_PREFIX
@@ -39,4 +39,4 @@ async def notes(
     except LedgerMQError:
         return []
     having = sorted(group for group in groups if DLQ_PREFIX + group in topics)
-    return list(filter(None, await asyncio.gather(*map(note, having[:_MAX_GROUPS]))))
+    return list(filter(None, await gather(*map(note, having[:_MAX_GROUPS]))))

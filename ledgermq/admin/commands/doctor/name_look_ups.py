@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.look_up import servers_behind
+from ledgermq.base.tasks import gather
 from ledgermq.client.admin.name_servers import cluster_info_at
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.route import ClusterInfo
@@ -27,7 +28,7 @@ async def infos_behind(session: Session, address: str) -> dict[str, ClusterInfo]
         async with asyncio.timeout(session.timeout_ms / 1000):
             servers = await servers_behind(address)
         if len(servers) > 1:
-            await asyncio.gather(*map(ask, servers[:_MAX_SERVERS]))
+            await gather(*map(ask, servers[:_MAX_SERVERS]))
     return dict(sorted(found.items()))
 
 
