@@ -1,7 +1,7 @@
 """Reports what a topic change does to the unread messages in the read queues that it removes.
 
-ledgermq's brokers keep the queues whose messages are held. Others, as with `hold.unread=false` or
-at Java's brokers, become hidden.
+ledgermq's brokers keep the queues that store messages. With `force`, or at Java's brokers, those
+messages become hidden.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping

@@ -56,7 +56,7 @@ _SENTENCES: Final = {
     " member{s}, which may repeat or skip messages",
     Kind.DELETES: "this deletes {count} stored message{s} of {topic}",
     Kind.DELAYED: "this drops any delayed or uncommitted messages of {topic}",
-    Kind.HIDES: "this hides {count} message{s} of {topic}, which no consumer group has read",
+    Kind.HIDES: "this hides {count} stored message{s} of {topic} from all consumers",
     Kind.GIVES_UP: "retention may now remove the unread messages of {topic} like read ones, without"
     " a report",
     Kind.UNREACHABLE: "the broker group {name} cannot be reached, so it does not get the change",
@@ -293,14 +293,12 @@ async def of_fewer_queues(session: Session, topic: str, counts: Mapping[str, int
     def is_removed(queue: MessageQueue) -> bool:
         return queue.queue_id >= counts.get(queue.broker_name, queue.queue_id + 1)
 
-    groups = list(filterfalse(is_broker_group, await groups_of(session, topic)))
-    for group in groups:
+    for group in filterfalse(is_broker_group, await groups_of(session, topic)):
         queues = await _queues(session, group, topic)
         yield await _loss(session, group, topic, [queues[q] for q in queues if is_removed(q)])
-    if not groups:
-        stored = (await topic_offsets(session, topic)).items()
-        hidden = sum(o.max_offset - o.min_offset for queue, o in stored if is_removed(queue))
-        yield Effect(Kind.HIDES, "", topic, hidden)
+    stored = (await topic_offsets(session, topic)).items()
+    hidden = sum(o.max_offset - o.min_offset for queue, o in stored if is_removed(queue))
+    yield Effect(Kind.HIDES, "", topic, hidden)
 
 
 _Queues = Mapping[MessageQueue, OffsetWrapper]

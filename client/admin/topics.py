@@ -19,6 +19,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest, SearchOffsetRequest
 from ledgermq.remoting.headers.topic import (
+    CreateTopicListRequest,
     CreateTopicRequest,
     DeleteTopicInNamesrvRequest,
     TopicRequest,
@@ -93,6 +94,8 @@ async def put_topic(
     settings: TopicConfig,
     changes: Iterable[str] = (),
     layout: str | None = None,
+    *,
+    force: bool = False,
 ) -> None:
     """Create or update a topic at one broker.
 
@@ -101,6 +104,7 @@ async def put_topic(
         settings: their attributes and layout are not sent.
         changes: changes of attributes, each "+name=value" or "-name".
         layout: the `layout_text` of all broker groups that get the topic.
+        force: remove read queues although they store messages.
     """
     header = CreateTopicRequest(
         topic=settings.topic_name,
@@ -112,15 +116,21 @@ async def put_topic(
         topic_sys_flag=settings.topic_sys_flag,
         order=settings.order,
         attributes=",".join(changes) or None,
+        force=force or None,
         layout=layout or None,
     )
     await session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 
 
-async def put_topics(session: Session, address: str, topics: TopicConfigList) -> None:
-    """Create or update several topics at one broker."""
-    code = RequestCode.UPDATE_AND_CREATE_TOPIC_LIST
-    await session.call_broker(address, code, body=topics.encode())
+async def put_topics(
+    session: Session, address: str, topics: TopicConfigList, *, force: bool = False
+) -> None:
+    """Create or update several topics at one broker; for `force` see `put_topic`."""
+    code, header = (
+        RequestCode.UPDATE_AND_CREATE_TOPIC_LIST,
+        CreateTopicListRequest(force=force or None),
+    )
+    await session.call_broker(address, code, header, body=topics.encode())
 
 
 async def delete_topic(

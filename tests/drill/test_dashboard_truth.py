@@ -75,7 +75,13 @@ def test_a_loss_is_counted_before_it_happens(page, cluster, admin, tmp_path):
     dialog = open_dialog(page, "Change", Queues="1")
     dialog.get_by_label("If keys would lose their order").select_option("allow")
     dialog.get_by_role("button", name="Change", exact=True).click()
-    expect(open_dialog(page, "Remove closed queues")).to_contain_text("15 messages of Unread")
+    press(page, "Remove closed queues")
+    expect(page.locator("#toasts p").last).to_contain_text("Unread keeps the closed queues")
+    dialog = open_dialog(page, "Remove closed queues")
+    dialog.get_by_label("If they still store messages").select_option("hide")
+    expect(dialog).to_contain_text("15 stored messages of Unread")
+    dialog.get_by_role("button", name="Remove closed queues", exact=True).click()
+    expect(page.get_by_role("heading", name="Queues are closing")).to_have_count(0)
     visit(page, "/topics")
     expect(refusal(open_dialog(page, "New topic", Topic="Invoices", Queues="1"))).to_contain_text(
         "The topic Invoices exists"

@@ -40,7 +40,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, Subscription
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigList
 from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX, is_broker_group
 
-from .topic_change import warn_of_reordering
+from .topic_change import FORCE, warn_of_reordering
 
 _TOPICS, _GROUPS = "topicConfigTable", "subscriptionGroupTable"
 _OF_GROUPS = (RETRY_PREFIX, DLQ_PREFIX)
@@ -191,8 +191,9 @@ def _write(common: CommonOptions, path: Path, value: Mapping[str, Any]) -> None:
 @BROKER
 @CLUSTER
 @_FILE
+@FORCE
 async def update_topic_list(
-    common: CommonOptions, broker_addr: str | None, cluster: str | None, path: Path
+    common: CommonOptions, broker_addr: str | None, cluster: str | None, path: Path, force: bool
 ) -> None:
     """Send the topics to the leaders."""
     entries = _read(path, _TOPICS, TopicConfig)
@@ -221,7 +222,7 @@ async def update_topic_list(
             return batches
 
         async def put(addr: str, topics: list[TopicConfig]) -> None:
-            await put_topics(session, addr, TopicConfigList(topic_config_list=topics))
+            await put_topics(session, addr, TopicConfigList(topic_config_list=topics), force=force)
 
         batches = await plan(await chosen_leaders(session, broker_addr, cluster), warns=True)
         await _send(common, batches, plan, put, "topic config")

@@ -27,6 +27,9 @@ from ledgermq.remoting.bodies.route import ClusterInfo
 from ledgermq.remoting.names import HOLD_UNREAD
 
 _UNIT, _UNIT_SUB = 1, 2
+FORCE = click.option(
+    "--force", is_flag=True, help="Remove read queues although they store messages, and hide those."
+)
 
 
 # --- updateTopic ----------------------------------------------------------------------------------
@@ -72,12 +75,14 @@ _UNIT, _UNIT_SUB = 1, 2
 @click.option("-u", "--unit", type=bool, help="A unit topic: true or false; at first false.")
 @click.option("-s", "--hasUnitSub", "unit_sub", type=bool, help="true or false; at first false.")
 @click.option("-a", "--attributes", help="Changes of attributes, as in RocketMQ 5: +a=b,+c=d,-e")
+@FORCE
 async def update_topic(
     common: CommonOptions,
     broker_addr: str | None,
     cluster: str | None,
     topic: str,
     attributes: str | None,
+    force: bool,
     **values: Any,
 ) -> None:
     """Send the topic to the leaders; for an ordered topic, update the name servers."""
@@ -104,7 +109,7 @@ async def update_topic(
         for addr, update in updates.items():
             sent = update.inherited(changes) + changes
             async with reporting_queues(session, {addr: update}, output.warn):
-                await put_topic(session, addr, update.after, sent, layout)
+                await put_topic(session, addr, update.after, sent, layout, force=force)
             if not common.as_json:
                 output.print_line(f"create topic to {addr} success.")
             output.show_changes(f"topic {topic}", addr, update.differences(changes))

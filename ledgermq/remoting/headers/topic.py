@@ -9,6 +9,8 @@ class CreateTopicRequest(Header):
     Attributes:
         perm: bits 4 read, 2 write, 1 inherit.
         attributes: changes as "+key=value,-key".
+        force: remove read queues although they store messages. RocketMQ's tools set it only in
+            the request for static topics, which shares this header.
         layout: ledgermq's addition: the `layout_text` of all broker groups that get this request.
     """
 
@@ -23,6 +25,12 @@ class CreateTopicRequest(Header):
     attributes: str | None = None
     force: bool | None = None
     layout: str | None = None
+
+
+class CreateTopicListRequest(Header):
+    """Code 18; the body has the topics. `force` is ledgermq's addition, and works as in code 17."""
+
+    force: bool | None = None
 
 
 class TopicRequest(Header):
