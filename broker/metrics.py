@@ -12,7 +12,7 @@ from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.metrics import add_consumer_groups
 from ledgermq.broker.consumers.health.watch import ConsumerWatch
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.lost_log import LostLog
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.stats import StoreInfo

@@ -10,16 +10,16 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.consumers.health.obstacles import Obstacles
 from ledgermq.broker.consumers.health.queues import Queues
+from ledgermq.broker.consumers.health.unread.read_marks import ReadMarks
 from ledgermq.broker.consumers.health.watch import ConsumerWatch
 from ledgermq.broker.delivery.deleted_topics import Deletion, store_deletion
 from ledgermq.broker.delivery.ended_retries import ended_row
 from ledgermq.broker.delivery.pop.retries import is_needed_by_others, retry_owners, retry_queues
 from ledgermq.broker.delivery.services import DeliveryServices
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts, LiteSwitches
-from ledgermq.broker.log.engine import Engine
-from ledgermq.broker.retention.unread.losses import Losses
-from ledgermq.broker.retention.unread.read_marks import ReadMarks
+from ledgermq.broker.retention.losses import Losses
 from ledgermq.broker.services import BrokerService, Job
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable, HeartbeatChange

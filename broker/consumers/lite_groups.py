@@ -22,7 +22,7 @@ from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.retention.room.admission import Append
+from ledgermq.broker.log.room import Append
 from ledgermq.broker.state.group_events import (
     GroupDeleted,
     GroupEvent,

@@ -4,8 +4,8 @@ from typing import assert_never
 
 from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
-from ledgermq.broker.log.engine import Engine
-from ledgermq.broker.retention.room.admission import Append
+from ledgermq.broker.engine import Engine
+from ledgermq.broker.log.room import Append
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.group_events import (
     Departure,

@@ -14,8 +14,8 @@ from ledgermq.base import budget
 from ledgermq.base.budget import sweep
 from ledgermq.base.errors import PeerError
 from ledgermq.base.last_entries import LastEntries
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.filter.conflict import HASHES, Selector, hash_of, includes
-from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.group_events import (
     GroupDeleted,

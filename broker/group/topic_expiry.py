@@ -11,7 +11,7 @@ from typing import Final
 
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.log.engine import NeededOffsets
+from ledgermq.broker.engine import NeededOffsets
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.retention.cleaning.age_clock import AgeClock

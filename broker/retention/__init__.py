@@ -1,7 +1,8 @@
 """Decides what stays on a broker's disk; see docs/adr/0015-unread-messages-hold-their-files.md.
 
 - `room/`: measures the disks. `policy.py` decides, and `admission.py` says which appends they take.
-- `unread/`: finds the unread messages, and reports the removal of any.
 - `parcels/`: stores and reads the unread messages of removed log files.
 - `cleaning/`: carries those messages to the end of the log, and removes the files.
+
+`broker/consumers/health/unread/` finds the unread messages.
 """

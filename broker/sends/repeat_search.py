@@ -13,8 +13,8 @@ from typing import Final
 from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.stored_message import Stored, unpack_messages
 
 from .recent_sends import Sent

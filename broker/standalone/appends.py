@@ -15,9 +15,9 @@ from typing import override
 from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.base.latency import CommitTimer
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.engine import EngineEvents
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.broker.log.drafts import Drafts
-from ledgermq.broker.log.engine import EngineEvents
 from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, PendingAppends, RecordLog
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.dledger.errors import DiskFullError

@@ -15,8 +15,7 @@ from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
 from ledgermq.broker.log.node import BrokerNode, busy
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.record_builder import RecordBuilder
-from ledgermq.broker.retention.room.admission import Append
-from ledgermq.broker.retention.room.gauge import DiskGauge
+from ledgermq.broker.log.room import Append, Gauge
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
@@ -83,7 +82,7 @@ class StandaloneNode(BrokerNode):
         appends: StandaloneAppends,
         copies: Copies,
         records: RecordBuilder,
-        gauge: DiskGauge,
+        gauge: Gauge,
         on_change: Callable[[Change], None],
         on_failure: Callable[[Exception], None],
     ) -> None:

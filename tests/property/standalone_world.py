@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
+from ledgermq.broker.engine import EngineEvents
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
-from ledgermq.broker.log.engine import EngineEvents
 from ledgermq.broker.standalone import checkpoint
 from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig

@@ -9,9 +9,9 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.filter_conflicts import STARTING_MS, FilterConflicts
 from ledgermq.broker.consumers.queue_modes import QueueModes
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.layout.service import Layouts
-from ledgermq.broker.log.engine import Engine
-from ledgermq.broker.retention.room.admission import Append
+from ledgermq.broker.log.room import Append
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.remoting.acl.access import Access

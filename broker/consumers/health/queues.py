@@ -8,7 +8,7 @@ from msgspec.structs import astuple
 
 from ledgermq.base import budget
 from ledgermq.broker.delivery.pop.keys.leases import KeyLeases
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.offset_keys import GroupQueue

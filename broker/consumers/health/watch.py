@@ -16,12 +16,12 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.consumers.health.unread.holders import Holders
+from ledgermq.broker.consumers.health.unread.removed_messages import RemovedMessages
+from ledgermq.broker.consumers.health.unread.survey import HoldSurvey
 from ledgermq.broker.delivery.pop.popped import PoppedMessages
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.log.leader_task import LeaderTask
-from ledgermq.broker.retention.unread.holders import Holders
-from ledgermq.broker.retention.unread.removed_messages import RemovedMessages
-from ledgermq.broker.retention.unread.survey import HoldSurvey
 from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.attributes import max_wait_ms

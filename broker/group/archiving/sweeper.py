@@ -35,9 +35,9 @@ from ledgermq.broker.archive.pieces import check_object
 from ledgermq.broker.archive.repair import Repair
 from ledgermq.broker.archive.store import PAGE, MissingError, ObjectStore, StoreError, list_all
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.engine import NeededOffsets
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.interfaces import not_leader
-from ledgermq.broker.log.engine import NeededOffsets
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.retention.cleaning.age_clock import AgeClock

@@ -13,14 +13,13 @@ from typing import Protocol, override
 
 from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.log.engine import BeforeRemoval, FindUnread, hold_nothing, keep_nothing
 from ledgermq.broker.retention.room.gauge import DiskGauge, ReadDisks
 from ledgermq.broker.retention.room.policy import LogFile
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments, translated_error
 
 from .age_clock import AgeClock, local_hour
-from .cleaner import Cleaner
+from .cleaner import BeforeRemoval, Cleaner, FindUnread, hold_nothing, keep_nothing
 
 log = logging.getLogger(__name__)
 

@@ -6,8 +6,9 @@ the oldest log file can go. Each limit is the greater one of a part of the disk 
 that room, so the copies always fit.
 """
 
-from enum import IntEnum
 from typing import Final, NamedTuple
+
+from ledgermq.broker.log.room import Append
 
 from .disks import Disk
 
@@ -21,22 +22,6 @@ NOTE_BYTES: Final = 1024
 PARCEL_SHARE: Final = 1 / 32
 # The headers of smaller parcels would let each carried file grow by a tenth.
 _MIN_PARCEL_BYTES, _MAX_PARCEL_BYTES = 4 << 10, 2 << 20
-
-
-class Append(IntEnum):
-    """What a broker appends. A disk that takes one kind also takes all lower ones."""
-
-    # Acks, offsets, deletions and elections.
-    RECOVERY = 0
-    # The copies out of the oldest file, and the pops of the consumer groups that hold it.
-    RESCUE = 1
-    # The retries and dead letters of those groups.
-    RELEASE = 2
-    # Other pops, renewals of leases, and new topics, consumer groups and claims.
-    NOTE = 3
-    # Other retries and dead letters, and deliveries of delayed and transactional messages.
-    COPY = 4
-    SEND = 5
 
 
 class Demands(NamedTuple):

@@ -7,8 +7,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.log.room import Append
 
-from .admission import CLEANING_ROOM, Append, Demands, floors, last_bytes
+from .admission import CLEANING_ROOM, Demands, floors, last_bytes
 from .disks import Disk, Measured, divide, of_majority, without_other_files
 from .limits import DiskLimits, DiskUse
 from .policy import Action

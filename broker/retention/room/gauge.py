@@ -16,6 +16,7 @@ from ledgermq.base import clock
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.log.pacer import Pacer
 from ledgermq.dledger.store.segments import Segments
 from ledgermq.remoting.bodies.route import NEARLY_FULL_RATIO, DiskState
 
@@ -25,7 +26,6 @@ from .free_room import GroupDisks
 from .intake import Intake
 from .limits import DiskLimits, DiskUse, bytes_text
 from .neighbours import Neighbour
-from .pacer import Pacer
 from .unfreed_space import UnfreedSpace
 
 log = logging.getLogger(__name__)

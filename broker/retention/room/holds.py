@@ -1,6 +1,6 @@
 """The unread messages as the policy sees them, and the texts of its refusals. No I/O.
 
-`unread/survey.py` finds them.
+`consumers/health/unread/survey.py` finds them.
 """
 
 import math

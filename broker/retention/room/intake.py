@@ -5,9 +5,10 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from ledgermq.broker.log.room import Append
 from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC, HOLD_UNREAD
 
-from .admission import Append, Demands, floors, highest_taken
+from .admission import Demands, floors, highest_taken
 from .disks import of_majority
 from .free_room import FreeRoom, Totals
 from .holds import Unread, refusal_text

@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
+from ledgermq.broker.log.room import Append
 from ledgermq.broker.queues.pulls import PullStatus
-from ledgermq.broker.retention.room.admission import Append
 from ledgermq.broker.retention.room.limits import DiskUse
 from ledgermq.broker.state.hidden_rows import LAST_USE_ID
 from ledgermq.dledger import peers

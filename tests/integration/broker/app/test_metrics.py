@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 from prometheus_client.parser import text_string_to_metric_families
 
 from ledgermq.broker.app import BrokerApp
-from ledgermq.broker.retention.unread.losses import record_loss
+from ledgermq.broker.retention.losses import record_loss
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.producer.producer import Producer
 from ledgermq.dledger.host import Host

@@ -7,8 +7,8 @@ from contextlib import suppress
 import pytest
 
 from ledgermq import Consumer, PullConsumer, SimpleConsumer
+from ledgermq.broker.consumers.health.unread.read_marks import ReadMarks
 from ledgermq.broker.consumers.latest import LatestMoments
-from ledgermq.broker.retention.unread.read_marks import ReadMarks
 from tests.support import until
 from tests.support.deploys import KINDS, heartbeat
 from tests.support.requests import group_request

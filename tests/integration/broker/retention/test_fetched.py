@@ -3,7 +3,7 @@
 import pytest
 
 from ledgermq import PullConsumer, Reader
-from ledgermq.broker.retention.unread import read_marks
+from ledgermq.broker.consumers.health.unread import read_marks
 from ledgermq.broker.state import readers
 from ledgermq.broker.state.hidden_rows import FETCHED_COUNT_ID, READ_BEFORE_IDS
 from ledgermq.remoting.names import POP_GROUP

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ledgermq import Consumer
-from ledgermq.broker.retention.unread.losses import REPORTED_MS, Loss
+from ledgermq.broker.retention.losses import REPORTED_MS, Loss
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.group.test_topic_expiry import Hour
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
@@ -93,7 +93,7 @@ async def test_a_loss_outlasts_the_leader_and_later_ones_are_notes(site: Site, m
     await site.brokers.crash((await site.brokers.leader()).config.dleger_self_id)
     assert await metric(site) == {("mail", "Orders"): 1}
 
-    monkeypatch.setattr("ledgermq.broker.retention.unread.removed_messages.REPORTED_MS", 0)
+    monkeypatch.setattr("ledgermq.broker.consumers.health.unread.removed_messages.REPORTED_MS", 0)
     table = site.brokers.name_servers[0].server.table
     address = (await site.brokers.leader()).config.address
     await until(lambda: table.route("Orders").broker_datas[0].leader == address)

@@ -7,7 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.retention.room.admission import Append, Demands
+from ledgermq.broker.log.room import Append
+from ledgermq.broker.retention.room.admission import Demands
 from ledgermq.broker.retention.room.disks import Measured, divide
 from ledgermq.broker.retention.room.gauge import DiskGauge, read_disks
 from ledgermq.broker.retention.room.holds import Hold, Strength, Unread

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from ledgermq.broker.interfaces import not_leader
-from ledgermq.broker.retention.room import pacer as pacer_module
-from ledgermq.broker.retention.room.pacer import Pacer
+from ledgermq.broker.log import pacer as pacer_module
+from ledgermq.broker.log.pacer import Pacer
 from tests.support import until
 
 

@@ -15,9 +15,10 @@ from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.delivery.pop.popped import PoppedMessages
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.retention.exemptions import exempt_muted_groups, topic_holds
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.group_events import (
@@ -43,7 +44,6 @@ from ledgermq.broker.state.offset_keys import FlatOffsets, GroupQueue
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import POP_GROUP, is_broker_group, is_tool_group
 
-from .exemptions import exempt_muted_groups, topic_holds
 from .fetched import release_fetched
 
 # A new leader takes what readers have fetched within this time for a gap.

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Self
 
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.state.hidden_rows import (
     FETCHED_COUNT_ID,
     FETCHED_TO_IDS,

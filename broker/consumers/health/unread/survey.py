@@ -19,9 +19,10 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.delivery.delay_rules import WaitingQueue
 from ledgermq.broker.delivery.pop.popped import PoppedMessages
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.interfaces import not_leader
-from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.retention.exemptions import is_held
 from ledgermq.broker.retention.parcels.format import RECORD_OVERHEAD
 from ledgermq.broker.retention.room.holds import (
     Hold,
@@ -36,7 +37,6 @@ from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.process.metrics import Sample
 from ledgermq.remoting.bodies.health import Cause
 
-from .exemptions import is_held
 from .holders import Holders, Part
 from .queue_sizes import QueueSizes
 from .waiting import survey_waiting

@@ -14,7 +14,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.delay_rules import WaitingQueue
 from ledgermq.broker.delivery.deleted_topics import has_lost_topic
 from ledgermq.broker.delivery.ended_retries import has_ended
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.log.stored_message import Stored, unpack_messages
 from ledgermq.broker.retention.parcels.format import RECORD_OVERHEAD
 from ledgermq.broker.retention.room.holds import Waiting, WaitingShare

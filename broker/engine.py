@@ -10,32 +10,24 @@ from ledgermq.base.latency import Histogram
 from ledgermq.base.replaced_stores import Record, Side, StoreAt
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.key_index.index_view import Feed, IndexView
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.log.pending_appends import BeforeWrite, ignore
+from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.retention.cleaning.cleaner import (
+    BeforeRemoval,
+    FindUnread,
+    hold_nothing,
+    keep_nothing,
+)
 from ledgermq.broker.retention.parcels.history import Parcels
 from ledgermq.broker.retention.room.gauge import DiskGauge
-from ledgermq.broker.retention.room.holds import Scope, Unread
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.stats import BrokerStats
 
-from .node import BrokerNode
-from .pending_appends import BeforeWrite, ignore
-from .reader import MessageReader
-
-BeforeRemoval = Callable[[int], Awaitable[bool]]
 BeforeExpiry = Callable[[str, Mapping[int, int]], Awaitable[None]]
-FindUnread = Callable[[Scope], Awaitable[Unread]]
 NeededOffsets = Callable[[Container[str]], Awaitable[Mapping[QueueKey, int]]]
-
-
-async def keep_nothing(_pos: int) -> bool:
-    """Let the log be removed at once."""
-    return True
-
-
-async def hold_nothing(_scope: Scope) -> Unread:
-    """Let no message hold its file."""
-    return Unread()
 
 
 async def need_nothing(_topics: Container[str]) -> Mapping[QueueKey, int]:

@@ -12,8 +12,10 @@ from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs, Reading
 from ledgermq.broker.consumers.health.facts import QueueFacts
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.retention.exemptions import group_holds
+from ledgermq.broker.retention.losses import REPORTED_MS, recent_losses, record_loss
 from ledgermq.broker.retention.room.holds import Strength
 from ledgermq.broker.retention.room.policy import OLDEST_SHARE
 from ledgermq.broker.state.clients import ClientTable
@@ -23,9 +25,7 @@ from ledgermq.remoting.bodies.route import DiskState
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import is_broker_group
 
-from .exemptions import group_holds
 from .holders import Holders
-from .losses import REPORTED_MS, recent_losses, record_loss
 
 log = logging.getLogger(__name__)
 

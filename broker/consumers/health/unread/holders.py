@@ -11,8 +11,9 @@ from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs, Reading
 from ledgermq.broker.consumers.health.facts import Backlog
-from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.engine import Engine
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.retention.exemptions import group_holds, topic_holds
 from ledgermq.broker.retention.room.holds import Strength
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
@@ -21,7 +22,6 @@ from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, TOOLS_GROUP
 
-from .exemptions import group_holds, topic_holds
 from .fetched import release_fetched
 from .read_marks import is_marked_read, is_program, mark_read
 
