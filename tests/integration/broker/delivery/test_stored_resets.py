@@ -2,6 +2,7 @@
 
 import pytest
 
+from ledgermq.broker.state.hidden_rows import RESET_OFFSET_IDS
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -68,6 +69,8 @@ async def test_a_follower_moves_a_pull_once_and_tells_the_leader(three):
     assert [await moved_to(client, follower, at) for at in (2, 1)] == [0, None]
     await until(lambda: not leader.requests.groups.resets.is_pending(QUEUE))
     assert await moved_to(client, leader, 2) is None
+    # The leader ends the reset in its buffer first, so all nodes may still have equal, old rows.
+    await until(lambda: not leader.metadata.offset("G", "T", RESET_OFFSET_IDS[0]))
     await three.brokers.same_metadata()
     assert await moved_to(client, other, 2) is None
 
