@@ -95,19 +95,15 @@ except ImportError:
     sys.exit(5)
 '
 
-# install_lines APT_PACKAGES
-install_lines() {
-    warn "  Debian, Ubuntu, WSL2:  sudo apt-get install $1"
-    warn "  Fedora, RHEL:          sudo dnf install python3.14"
-    warn "  macOS:                 brew install python@3.14"
-    warn "Or name one: PYTHON=/path/to/python3"
-}
-
 # Run each candidate: a version manager's shim can be on PATH without its Python. 3.14 comes first,
-# because lz4 has no wheel for 3.15.
+# because lz4 has no wheel for 3.15. uv's folder is searched because uv may not be on PATH.
 find_python() {
     lacks_ensurepip=
-    for candidate in ${PYTHON:+"$PYTHON"} python3.14 python3.15 python3; do
+    of_uv=${UV_PYTHON_INSTALL_DIR:-${XDG_DATA_HOME:-${HOME:-}/.local/share}/uv/python}
+    for candidate in ${PYTHON:+"$PYTHON"} python3.14 "$of_uv"/cpython-3.14*/bin/python3 \
+        python3.15 python3 "$of_uv"/cpython-3.*/bin/python3; do
+        # The C extensions rely on the GIL.
+        case $candidate in "${PYTHON:-}") ;; "$of_uv"/*+freethreaded*) continue ;; esac
         probe_output=$("$candidate" -I -c "$PROBE" 2>/dev/null)
         case $? in
         0)
@@ -131,11 +127,15 @@ find_python() {
 fail_no_python() {
     if [ -n "$lacks_ensurepip" ]; then
         warn "$lacks_ensurepip is here, but without ensurepip, which makes virtual environments."
-        install_lines "$lacks_ensurepip-venv"
+        warn "  Debian, Ubuntu:  sudo apt-get install $lacks_ensurepip-venv"
     else
         warn "No usable Python: ledgermq needs 3.14 or newer, with ensurepip."
-        install_lines "python3.14 python3.14-venv"
+        warn "  Ubuntu 26.04:    sudo apt-get install python3-venv"
+        warn "  Fedora:          sudo dnf install python3.14"
+        warn "  macOS:           brew install python@3.14"
     fi
+    warn "  Any system:      uv python install 3.14    (get uv: https://docs.astral.sh/uv/)"
+    warn "Then repeat this command. Or name a Python: PYTHON=/path/to/python3"
     exit "$EXIT_NO_PYTHON"
 }
 

@@ -26,9 +26,14 @@ _HIDDEN: Final = tuple(Path("/", name) for name in ("home", "root", "run/user"))
 _EXAMPLE_IP: Final = b"192.168.0.100"
 _COMMAND_S, _LOG_LINES = 120, 12
 _SBIN: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+# By default, uv installs into the home folder, which the services cannot see.
+PYTHON_ADVICE: Final = (
+    "Ubuntu 26.04 and Fedora have a package of it. Elsewhere, run as root:"
+    " UV_PYTHON_INSTALL_DIR=/opt/python UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.14"
+)
 INSTALL_ADVICE: Final = (
-    f"Install ledgermq with the system's Python: python3.14 -m venv {INSTALL}-1, and then"
-    f" {INSTALL}-1/bin/pip install. See docs/reference/deployment.md."
+    f"Install ledgermq with a Python outside the home folders: python3.14 -m venv {INSTALL}-1, and"
+    f" then {INSTALL}-1/bin/pip install. See docs/installation.md and docs/reference/deployment.md."
 )
 
 

@@ -29,7 +29,7 @@ REPLY: Final = "ledgermq-reply "
 # Without any request for so long, the connection counts as lost, and the lock ends.
 SILENCE_S: Final = 60
 PACKAGES: Final = (
-    "on Debian and Ubuntu: apt-get install python3.14-venv gcc python3.14-dev zlib1g-dev"
+    "on Debian and Ubuntu: apt-get install gcc zlib1g-dev, and python3-dev for the system's Python"
 )
 LINK: Final = Path("/opt/ledgermq")
 # In an installation of ours: one of two marks, and the link to the one before it.
@@ -158,7 +158,11 @@ def install(name: str, arguments: list[str]) -> Installation:
     folder.chmod(0o755)
     (folder / _PARTIAL).touch()
     try:
-        _run([sys.executable, "-m", "venv", str(folder)], f"It needs Python's venv; {PACKAGES}")
+        package = f"python3.{sys.version_info.minor}-venv"
+        _run(
+            [sys.executable, "-m", "venv", str(folder)],
+            f"It needs Python's venv; on Debian and Ubuntu: apt-get install {package}",
+        )
         _run(
             [str(folder / "bin/python"), "-m", "pip", "install", "--quiet", *arguments],
             "Without a package index for root, give --package a folder with all wheels.",

@@ -14,6 +14,7 @@ from typing import IO, Final, cast, get_type_hints
 
 import msgspec
 
+from ledgermq.deploy.service import PYTHON_ADVICE
 from ledgermq.tooling.command_line import tell
 from ledgermq.tooling.errors import CommandError
 
@@ -31,7 +32,7 @@ _AS_ROOT: Final = (
     f"for p in {_PYTHONS}; do"
     ' "$p" -c "import sys; sys.exit(sys.version_info < (3, 14))" 2>/dev/null'
     f' && exec "$p" -I -c {shlex.quote(_LOADER)}; done;'
-    ' echo "Install Python 3.14 or newer." >&2'
+    f" echo {shlex.quote(f'Python 3.14 or newer is missing. {PYTHON_ADVICE}')} >&2"
 )
 _LOGIN: Final = f'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -S -p {_PROMPT} -- "$@"; fi'
 _SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=10", "--")

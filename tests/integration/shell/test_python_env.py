@@ -46,6 +46,34 @@ def test_uses_the_first_working_python(tools: Path, pythons: dict[str, str], tak
     assert sh.call(FIND, PATH=tools).stdout == f"took {taken}\n"
 
 
+@pytest.mark.parametrize(
+    ("variable", "below"),
+    [
+        ("HOME", ".local/share/uv/python"),
+        ("XDG_DATA_HOME", "uv/python"),
+        ("UV_PYTHON_INSTALL_DIR", ""),
+    ],
+)
+def test_finds_a_python_that_only_uv_knows(
+    tools: Path, tmp_path: Path, variable: str, below: str
+) -> None:
+    def install(version: str, text: str) -> Path:
+        folder = tmp_path / "my data" / below / f"cpython-{version}-linux-x86_64-gnu"
+        return sh.program(folder / "bin" / "python3", text)
+
+    def taken() -> str:
+        return sh.call(FIND, PATH=tools, **{variable: tmp_path / "my data"}).stdout
+
+    sh.program(tools / "python3", TOO_OLD)
+    install("3.13.9", TOO_OLD)
+    install("3.14.1+freethreaded", USABLE)
+    newest = install("3.15.0", USABLE)
+    assert taken() == f"took {newest}\n"
+    sh.program(tools / "python3.15", USABLE)
+    with_lz4 = install("3.14.8", USABLE)
+    assert taken() == f"took {with_lz4}\n"
+
+
 def test_prefers_the_python_of_the_environment_variable(tools: Path, tmp_path: Path) -> None:
     sh.program(tools / "python3", USABLE)
     mine = sh.program(tmp_path / "my pythons" / "python3.14", USABLE)
@@ -70,7 +98,7 @@ def test_prints_install_commands_without_a_python(tools: Path) -> None:
     sh.program(tools / "python3.14", SHIM)
     result = sh.call(FIND, PATH=tools)
     assert result.returncode == 3
-    for line in ("apt-get install python3.14 python3.14-venv", "dnf install", "brew install"):
+    for line in ("uv python install 3.14", "Ubuntu 26.04", "dnf install", "brew install"):
         assert line in result.stderr
 
 

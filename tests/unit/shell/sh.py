@@ -49,4 +49,6 @@ def run(*words: object, cwd: Path | None = None, **env: object) -> subprocess.Co
 def call(script: str, root: Path = ROOT, **env: object) -> subprocess.CompletedProcess[str]:
     """Run lines of shell after sourcing bin/python-env.sh."""
     sourced = f'. "{ROOT}/bin/python-env.sh"'
+    # The real home folder may have uv's Pythons.
+    env = {"HOME": "/nonexistent"} | env
     return run("/bin/sh", "-c", f'root="{root}"; {sourced}; {script}', **env)
