@@ -23,7 +23,7 @@ jobs:
         python: ["3.14", "3.15"]
         # The commands of .ci/run.
         command: [./test.sh, ./test.sh check, ./test.sh smoke]
-    # As root on Debian, test.sh installs what is missing: a JDK, Go, Chromium.
+    # As root on Debian, test.sh installs Chromium.
     container:
       image: python:${{ matrix.python }}-trixie
       # An init process reaps killed servers. The drills create network namespaces.
@@ -36,6 +36,8 @@ jobs:
       - run: apt-get update -qq && apt-get install -y -qq iproute2 procps systemd
       # The checkout belongs to another user, and tests ask git for its files.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - if: matrix.command == './test.sh smoke'
+        uses: ./.github/actions/toolchains
       - run: ${{ matrix.command }}
 
   macos:
