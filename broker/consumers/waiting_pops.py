@@ -21,8 +21,8 @@ class WaitingPops:
     """The held pops, by group, topic and queue.
 
     Attributes:
-        names: topic or retry topic -> keys in `_polling` of the pops that its messages may wake,
-            each with their consumer group.
+        names: for each topic or retry topic, the held pops that a new message in it may wake. The
+            inner dictionary maps the key of such pops in `_polling` to their consumer group.
     """
 
     def __init__(self, has_unread: Callable[[GroupQueue], bool]) -> None:

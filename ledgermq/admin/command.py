@@ -221,7 +221,8 @@ def _filled(question: str, options: dict[str, Any]) -> str:
 def find_name_servers(text: str) -> list[str]:
     """Return the name servers in -n, else those of the `Sources`, or those of an address server.
 
-    Each of them may name that server. One that JAVA_OPT names takes precedence over the profile.
+    The option and the `Sources` may also give the URL of an address server in place of a list. An
+    address server that JAVA_OPT names takes precedence over the name servers of the profile.
     """
     place, has_domain = "-n or NAMESRV_ADDR", ADDRESS_SERVER_DOMAIN in os.environ
     if not text:

@@ -110,7 +110,11 @@ def _name(text: str) -> x509.Name:
 def _builder(
     subject: x509.Name, key: _Key, issuer: x509.Name, signer: _Key, ends: datetime
 ) -> x509.CertificateBuilder:
-    """Python demands the key usage and both key identifiers."""
+    """Return a builder with the fields that the CA's certificate and a server's both have.
+
+    Python's strict verification rejects a chain whose certificates lack the key usage, the
+    subject's key identifier or the issuer's key identifier, so the builder adds all three.
+    """
     is_ca = key is signer
     usage = x509.KeyUsage(
         digital_signature=not is_ca, key_cert_sign=is_ca, crl_sign=is_ca, content_commitment=False,

@@ -158,7 +158,11 @@ _DEFAULT_RETRIES: Final = SubscriptionGroupConfig().retry_max_times
 
 
 def retry_limit(of_group: int, of_consumer: int | None) -> int:
-    """Return the retries of an unordered pop: the lower limit, unless the group has its default."""
+    """Return the maximum number of retries for a message of an unordered pop.
+
+    The consumer's limit applies if the consumer group has the default limit. Otherwise the lower
+    of the two limits applies. A consumer without a limit gets that of its group.
+    """
     if of_consumer is None:
         return of_group
     return of_consumer if of_group == _DEFAULT_RETRIES else min(of_group, of_consumer)
