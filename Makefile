@@ -8,7 +8,7 @@
 #   make chaos-long         500 faults, then 200 ends of the leader
 #   make bench ROWS="lean-128 fleet-few-*"
 
-.PHONY: check test smoke all thorough format interop drill processes compiled pure small-cases model sim sim-long chaos chaos-long mutants mutation bench clean
+.PHONY: check test smoke all format sim sim-long chaos chaos-long mutants mutation bench clean
 
 check: test
 	@./test.sh check
@@ -16,14 +16,29 @@ check: test
 test:
 	@./test.sh
 
-smoke all format thorough interop drill processes compiled pure small-cases model mutants mutation:
+smoke all format:
 	@./test.sh $@
 
-bench:
-	@./test.sh bench run $(foreach row,$(ROWS),--rows '$(row)')
+sim:
+	@./test.sh run tests.sim.group --jobs 2 --seeds 1000 --found --fresh-minutes 5 $(if $(SEED),--seed '$(SEED)')
 
-sim sim-long chaos chaos-long:
-	@SEED='$(SEED)' ./test.sh $@
+sim-long:
+	@./test.sh run tests.sim.group --jobs 2 --seeds 30000 --json build/sim-long.json
+
+chaos:
+	@./test.sh run tests.chaos run $(if $(SEED),--seed '$(SEED)')
+
+chaos-long:
+	@./test.sh run tests.chaos long
+
+mutants:
+	@./test.sh run tests.mutants
+
+mutation:
+	@./test.sh run tests.mutants.mutation
+
+bench:
+	@./test.sh run bench run $(foreach row,$(ROWS),--rows '$(row)')
 
 clean:
 	rm -rf dist build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage

@@ -23,41 +23,23 @@ usage() {
 usage: test.sh [COMMAND]
 
 Continuous integration:
-  first, quick      the default: unit tests, scenarios, golden files and a killed leader
+  first             the default: unit tests, scenarios, golden files and a killed leader
   check             lint, types, import rules, the other quick tests, 20 seeds of the simulation
   smoke             a Java client, a gRPC client, the dashboard in a browser, and a chaos run
-
-Tests that start no server process, with your arguments for pytest:
-  pytest, compiled  the quick tests of all folders, or those that you name
-  unit              the quick tests of tests/unit
 
 Jobs, which take --list and --help:
   release           the core and the most urgent other jobs on one commit, in 60 minutes
   soak              the jobs outside the core, the oldest result first, for --minutes N
   all               all jobs, or those of the areas that you name
-  thorough          further cases, and properties with all examples
-  pure              the tests without processes, in pure Python
-  stalls            the quick tests in random order on a busy machine
-  processes         all tests with real processes
-  interop           those with the official clients and tools
-  drill             those that kill or cut off servers
 
-Programs, which explain themselves with --help:
-  stories           generated ordinary use, compared with the last release
-  sim, sim-long     the group simulation: 1,000 seeds, or 30,000
-  chaos, chaos-long faults on real processes: two runs, or 500 faults
-  combined          operations of several features on real processes
-  small-cases       all small histories of the Raft core
-  model             the model of membership changes, in Spin
-  mutants           wrong changes of the source, which the tests must notice
-  mutation          mutmut on the Raft core
-  bench             the benchmarks
+Single tests and programs:
+  pytest            the quick tests of all folders, with your arguments for pytest
+  run MODULE        a program of the tests, such as tests.stories or bench; each has --help
 
 Maintenance:
   format            format the sources
   site              write the reference pages, and build the manual into build/site
   lock              pin the test tools in tests/constraints*.txt; --upgrade: to the newest
-  schema            generate the descriptor set and the type stubs of mqproxy's messaging.proto
   help              this text; docs/internals/testing.md says more
 
 A test that lacks a tool is skipped. With CI=true it fails, and root installs the missing tools of
@@ -116,11 +98,6 @@ quick_tests() {
     # shellcheck disable=SC2086  # a list of arguments
     in_memory tool pytest -q -n 4 --dist loadfile --timeout 300 $WITHOUT_PROCESSES -m "$marks" "$@"
 }
-
-pure() (
-    export LEDGERMQ_PURE=1
-    "$@"
-)
 
 # --- tools ----------------------------------------------------------------------------------------
 
@@ -211,7 +188,8 @@ check() {
     # pip uses one core, and leaves the other one to the simulation.
     part "Remaining test tools" ensure_venv test-ci
     part "Lint and import rules" lint
-    part "Types" tool mypy --num-workers 2
+    # Without --num-workers: mypy crashes if a worker needs more than three seconds to start.
+    part "Types" tool mypy
     # Many of these tests wait: four workers would leave the cores idle for a third of the time.
     # shellcheck disable=SC2046,SC2086  # lists of arguments
     part "Other unit tests, integration tests, properties" quick_tests -n 6 "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
@@ -252,32 +230,16 @@ command=${1:-first}
 extra="test"
 # Each command becomes a command line in "$@".
 case $command in
-first | quick) extra=test-unit command=first && set -- first ;;
-check) extra=test-unit && set -- check ;;
+first | check) extra=test-unit && set -- "$command" ;;
 smoke | format) extra=test-ci && set -- "$command" "$@" ;;
 lock) set -- "$command" "$@" ;;
-pytest | compiled) set -- quick_tests "$@" ;;
-unit) set -- quick_tests "$FEW_EXAMPLES" tests/unit "$@" ;;
+pytest) set -- quick_tests "$@" ;;
 release | soak | all) set -- ours tests.jobs "$command" "$@" ;;
-# Short names for groups of jobs.
-thorough | pure | interop) set -- ours tests.jobs all "$command" "$@" ;;
-stalls) set -- ours tests.jobs all shuffled "$@" ;;
-processes) set -- ours tests.jobs all tests/ "$@" ;;
-drill) set -- ours tests.jobs all chaos "$@" ;;
-sim)
-    [ $# -gt 0 ] || set -- --seeds 1000 --found --fresh-minutes 5
-    set -- ours tests.sim.group --jobs 2 "$@" ${SEED:+--seed "$SEED"}
+run)
+    [ $# -gt 0 ] || fail 2 "Name a module, for example: ./test.sh run tests.stories --help"
+    set -- ours "$@"
     ;;
-sim-long) set -- ours tests.sim.group --jobs 2 --seeds 30000 --json build/sim-long.json "$@" ;;
-chaos) set -- ours tests.chaos run "$@" ${SEED:+--seed "$SEED"} ;;
-chaos-long) set -- ours tests.chaos long "$@" ;;
-combined) set -- ours tests.chaos.combined "$@" ;;
-small-cases) set -- ours tests.sim.small_scope "$@" ;;
-model | mutants | stories) set -- ours "tests.$command" "$@" ;;
-mutation) set -- ours tests.mutants.mutation "$@" ;;
-bench) set -- ours bench "$@" ;;
 site) set -- ours docgen "$@" ;;
-schema) set -- ours tests.support.grpc_schema ;;
 help | -h | --help)
     usage
     exit

@@ -25,6 +25,8 @@ LOGS = Path("build/jobs")
 FRESH_CPU_MINUTES, PURE_CPU_MINUTES = 5, 2
 COMBINED_SEEDS = 4
 SMALL_CASES_NODES = 4
+# Most users have it. All other jobs run on the Python of `.python-version`.
+NEWEST_PYTHON = "python3.15"
 # Rounds begin for so long; the last ones and the repetitions take about eight minutes more.
 STORY_MINUTES = 3
 
@@ -78,7 +80,7 @@ _SPLIT = {
 }
 # Each test of the emulated machine is a job.
 _GUEST = "tests/drill/guest/"
-# Only the mutants need this file; `./test.sh sim` has its seeds.
+# Only the mutants need this file; `make sim` has its seeds.
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
 
 # The long jobs that are not regular: the start of their names -> their inputs, besides their file.
@@ -290,4 +292,6 @@ def _without_processes(tests: Tests) -> Iterator[Job]:
     yield pytest("pure/quick", "not thorough and not compiled", _FEW_EXAMPLES, *quick)
     third = random.SystemRandom().sample(quick, len(quick) // 3)
     yield pytest("shuffled/quick", "not thorough", *hardships, *third)
+    newest = _python("tests.jobs.other_python", NEWEST_PYTHON)
+    yield Job("newest-python", newest, Load.ALONE, [NEWEST_PYTHON, "cc", *_GRPC_TOOLS])
     yield Job("sanitizers/all", _python("tests.jobs.sanitizers"), Load.WAITS, ["cc"])

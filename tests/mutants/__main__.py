@@ -17,7 +17,7 @@ from .runner import Outcome, State
 
 def main(arguments: list[str]) -> int:
     """Exit code: 0 all caught, 1 survivors or patches that do not fit, 2 wrong arguments."""
-    parser = argparse.ArgumentParser(prog="test.sh mutants", description=__doc__)
+    parser = argparse.ArgumentParser(prog="test.sh run tests.mutants", description=__doc__)
     parser.add_argument(
         "--only", metavar="NAME", action="append", help="this one, or those of this file; * works"
     )

@@ -67,7 +67,7 @@ class Survivor:
 
 def main(arguments: list[str]) -> int:
     """Exit code: 0 enough are killed and the rest is explained, 1 not so."""
-    parser = argparse.ArgumentParser(prog="test.sh mutation", description=__doc__)
+    parser = argparse.ArgumentParser(prog="test.sh run tests.mutants.mutation", description=__doc__)
     parser.add_argument("--sample", metavar="SEED", help="a fifth of the mutants, by this seed")
     parser.add_argument("--jobs", type=int, default=2, help="processes (default: 2)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="the survivors as JSON, too")

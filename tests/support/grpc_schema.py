@@ -1,4 +1,4 @@
-"""`./test.sh schema`: generates the descriptor set and the type stubs of mqproxy's gRPC messages.
+"""Generates the descriptor set and the type stubs of mqproxy's gRPC messages.
 
 The stubs end with a checksum of all three files, so a test detects stale ones without protoc.
 """

@@ -1,4 +1,4 @@
-"""`./test.sh combined`: runs seeds, each in a process of its own."""
+"""`./test.sh run tests.chaos.combined`: runs seeds, each in a process of its own."""
 
 import sys
 from concurrent.futures import ProcessPoolExecutor

@@ -19,7 +19,7 @@ def test_checker_allows_duplicates_and_failed_sends_but_no_overtaking() -> None:
 
 
 async def test_operations_of_all_features_under_keyed_load(tmp_path: Path) -> None:
-    """A retirement waits 35 s, so only `./test.sh combined` has it."""
+    """A retirement waits 35 s, so only `./test.sh run tests.chaos.combined` has it."""
     await Run(1, tmp_path, print).run(4, without=("retire", "kill-leader", "change-user"))
 
 

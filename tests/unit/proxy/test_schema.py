@@ -10,7 +10,7 @@ from tests.support.grpc_schema import FOLDER, is_current
 
 
 def test_generated_files_are_current():
-    assert is_current(FOLDER), "run ./test.sh schema"
+    assert is_current(FOLDER), "run ./test.sh run tests.support.grpc_schema"
 
 
 @pytest.mark.parametrize("name", ["messaging.proto", "messaging.binpb", "pb.pyi"])
