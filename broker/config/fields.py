@@ -48,6 +48,13 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
     inert: Mapping[str, str] = field(default_factory=dict)
     follows_address: bool = field(default=False, compare=False, repr=False)
 
+    @classmethod
+    @override
+    def why_unknown(cls, name: str) -> str:
+        if name == "carryUnreadEnable":
+            return f"obsolete key {name} is ignored. Brokers carry unread messages, so delete it"
+        return super().why_unknown(name)
+
     @override
     def shown(self) -> dict[str, tuple[str, str]]:
         found = dict.fromkeys([*INERT, *RESTRICTIONS], ("", NO_EFFECT))

@@ -161,9 +161,9 @@ class SlaveServer:
         if slave.broker_id is not None or not self._master.metadata.has_parcels:
             return False
         reason = (
-            f"the slave at {slave.host} is refused: it runs ledgermq 0.9.0 or Java, and would skip"
-            " the unread messages that its master has carried to the end of the log. Install the"
-            " master's release of ledgermq there"
+            f"the slave at {slave.host} is refused: it runs Java or an old ledgermq, and would"
+            " skip the unread messages that its master has carried to the end of the log. Install"
+            " the master's release of ledgermq there"
         )
         self._refused = mono_ms(), reason
         self._once.error("%s", reason)

@@ -1,4 +1,4 @@
-"""Remembers the slaves that would skip carried messages: those of 0.9.0, and Java's.
+"""Remembers the slaves that would skip carried messages, such as Java's.
 
 Such an *old* slave sends no name, so it is known by its host. It is forgotten when a slave of that
 host announces parcels for the first time, or when the log no longer reaches back to its position.

@@ -90,7 +90,7 @@ def scrape_configuration(plan: Plan) -> str:
         "# `ledgermq init` writes this file again. Name it in Prometheus's scrape_config_files.",
         "scrape_configs:",
         "  - job_name: ledgermq",
-        *([f"    authorization: {{credentials: {plan.metrics_token}}}"] * bool(plan.metrics_token)),
+        f"    authorization: {{credentials: {plan.metrics_token}}}",
         "    static_configs:",
         "      - targets:",
         *(f'          - "{join_address(m.host, port)}"' for m in plan.machines for port in ports),

@@ -65,10 +65,6 @@ _CA_KEY_FILE: Final = "ca.key"
     help="Also serve clients without TLS, such as Go's classic one. They still need a user.",
 )  # fmt: skip
 @click.option(
-    "--close-metrics", is_flag=True,
-    help="Give the metrics a token, which a folder of 0.9.0 lacks.",
-)  # fmt: skip
-@click.option(
     "--recover", "source", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path),
     help="Write a lost folder again, from a bundle or a tar file of a machine's /etc/ledgermq. It"
     " gets a new CA, and the machines keep their certificates.",
@@ -85,7 +81,6 @@ def init(
     floating_ip: str | None,
     balancer: str | None,
     allows_plain: bool | None,
-    close_metrics: bool,
     source: Path | None,
     new_certificates: bool,
 ) -> None:
@@ -112,13 +107,14 @@ def init(
     else:
         plan = _planned(folder, before, hosts)
     plan = _with_options(plan, name, floating_ip, balancer, allows_plain)
-    if close_metrics or not (before or source):
-        plan = replace(plan, metrics_token=plan.metrics_token or profile.new_password())
+    closes_metrics = not plan.metrics_token and bool(before or source)
+    plan = replace(plan, metrics_token=plan.metrics_token or profile.new_password())
+    if closes_metrics:
+        plan = replace(plan, chosen=plan.chosen | {METRICS_KEY})
     if before:
         given = {
             TLS_KEYS: allows_plain is not None,
             ADDRESS_KEYS: floating_ip is not None or balancer is not None,
-            (METRICS_KEY,): close_metrics,
         }
         plan = replace(plan, chosen=plan.chosen.union(*filter(given.get, given)))
         if before.group_address not in {"", plan.group_address}:
@@ -139,6 +135,10 @@ def init(
         f"Wrote {folder}.{'' if plan.keeps_certificates else end} Keep this folder private, and"
         " back it up: it has the CA's key and the passwords."
     )
+    if closes_metrics:
+        click.echo(
+            f"\nThe metrics will need a token. First give Prometheus {folder / SCRAPE_FILE}."
+        )
     click.echo("\n".join(next_steps(folder, plan, before, profiles)))
 
 

@@ -65,12 +65,13 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         name: a host name in all certificates.
         balancer, floating_ip: at most one of them is the group address.
         allows_plain: clients without TLS are served too.
-        metrics_token: "" in a folder of 0.9.0, until the operator closes the metrics.
+        metrics_token: "" in a folder of 0.9.0, until `init` writes that folder again.
         keeps_certificates: the folder has a new CA, which some clients may still lack.
         former_address: the group address before this one. The certificates name it too, because
             the brokers change one at a time.
-        chosen: the keys whose option a later `init` was given. `apply` changes only these, because
-            the operator may have edited the others on the machines.
+        chosen: the keys whose option a later `init` was given, and a token that it has added.
+            `apply` changes only these, because the operator may have edited the others on the
+            machines.
     """
 
     version: int

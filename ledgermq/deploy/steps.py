@@ -33,8 +33,6 @@ def next_steps(
         yield f"  {program('mqadmin')} createProfile -u shop -t Orders -g stock"
         yield f"3. Prometheus reads the metrics with {folder / SCRAPE_FILE}."
     else:
-        if plan.metrics_token and not before.metrics_token:
-            yield f"\nThe metrics will need a token. First give Prometheus {folder / SCRAPE_FILE}."
         yield "\nMake the machines match the folder:"
         yield apply
         for machine in new:

@@ -1,11 +1,11 @@
 """What the operator must know before a change, and what forbids it. No I/O."""
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from ledgermq.deploy.bundle import BrokerConf, values_in
-from ledgermq.deploy.confs import BROKER_CONF, OPTION_KEYS, PROFILE_FILE
+from ledgermq.deploy.confs import BROKER_CONF, METRICS_KEY, OPTION_KEYS, PROFILE_FILE, SCRAPE_FILE
 from ledgermq.deploy.folder import CHANGE_FILE
 from ledgermq.deploy.plan import GROUP
 from ledgermq.deploy.record import Change
@@ -55,17 +55,29 @@ def notes(wish: Wish, survey: Survey) -> Iterator[str]:
             yield f"{unit} on {host} was edited, so it stays. Compare it with that of this release."
         for edit in each.edits:
             if edit.name == BROKER_CONF:
-                ours, future = values_in(wish.bundles[host][edit.name]), values_in(edit.after)
-                if kept := [key for key in OPTION_KEYS if ours.get(key) != future.get(key)]:
-                    yield (
-                        f"The machines keep their own {', '.join(kept)}. To set the folder's, give"
-                        " `ledgermq init` that option again."
-                    )
+                yield from _kept(values_in(wish.bundles[host][edit.name]), values_in(edit.after))
             group, node = place_in_group(edit)
             if node and group != GROUP:
                 yield from _other_group(wish, group, BrokerConf(values_in(edit.after)), survey)
     for name, state in survey.groups.items() if not survey.is_empty else ():
         yield from (f"In {name}, {node} {trouble}." for node, trouble in state.troubles.items())
+
+
+def _kept(ours: Mapping[str, str], future: Mapping[str, str]) -> Iterator[str]:
+    """Yield notes about the keys in which a broker will still differ from the folder."""
+    differing = [key for key in OPTION_KEYS if ours.get(key) != future.get(key)]
+    if kept := [key for key in differing if key != METRICS_KEY]:
+        yield (
+            f"The machines keep their own {', '.join(kept)}. To set the folder's, give"
+            " `ledgermq init` that option again."
+        )
+    if METRICS_KEY not in ours:
+        yield "The folder has no token for the metrics. `ledgermq init FOLDER` adds one."
+    elif METRICS_KEY in differing:
+        yield (
+            f"The machines do not have the folder's {METRICS_KEY}. To use it, copy it from"
+            f" {SCRAPE_FILE} into their files."
+        )
 
 
 def _other_group(wish: Wish, group: str, broker: BrokerConf, survey: Survey) -> Iterator[str]:

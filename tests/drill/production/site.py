@@ -77,9 +77,9 @@ class Site:
             type_block(host, SERVE_SSH)
         return host
 
-    def install(self, address: str, folder: str, wheels="/wheels", python="python3.14") -> None:
+    def install(self, address: str, folder: str, wheels="/wheels") -> None:
         pip = f"{folder}/bin/pip install -q -f {wheels} $(echo {wheels}/ledgermq-*.whl)[dashboard]"
-        self.at(address, f"{python} -m venv {folder}; {pip}")
+        self.at(address, f"python3.14 -m venv {folder}; {pip}")
 
     def at(self, address: str, text: str) -> str:
         return type_block(self.host(address), text)
@@ -120,9 +120,9 @@ class Site:
         assert re.search(r"lost 0\nNothing is lost.\n", log.read_text()), log.read_text()
 
 
-def build_wheel(source: Path, folder: Path, *more: str, python=sys.executable) -> None:
+def build_wheel(source: Path, folder: Path, *more: str) -> None:
     """Build a wheel without a compiler, and fetch those that it needs."""
-    pip = [python, "-m", "pip", "wheel", "--quiet", "-w", folder, f"{source}[dashboard]"]
+    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "-w", folder, f"{source}[dashboard]"]
     env = os.environ | {"HATCH_BUILD_NO_HOOKS": "true"}
     subprocess.run([*pip, *more], check=True, timeout=300, env=env)
 

@@ -8,14 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.drill.hosts import run
 from tests.drill.production.site import MACHINES, MARKS, OPERATOR, Site, build_wheel, step
 from tests.interop import jvm
 from tests.support import releases, wait_until
 
 pytestmark = MARKS
 
-SYSTEMS_PYTHON = "/usr/bin/python3"
 SECOND_GROUP = """
 cd /etc/ledgermq
 sed 's/RaftNode00/RaftNode01/; s/:20911/:20921/g; s/=5557/=5567/; s|mq/broker/|mq/second/|' \\
@@ -85,9 +83,7 @@ print(*(message.body.decode() for message in messages))
 def old_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     source, folder = (tmp_path_factory.mktemp(name) for name in ("source", "old"))
     releases.extract(releases.RELEASES[-1], source)
-    # The last release may run on an older Python than this one needs.
-    run(SYSTEMS_PYTHON, "-m", "venv", source / "venv")
-    build_wheel(source, folder, python=source / "venv/bin/python")
+    build_wheel(source, folder)
     return folder
 
 
@@ -121,7 +117,7 @@ def await_sends(logs: list[Path]) -> None:
 def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, libraries, site):
     for address in (OPERATOR, *MACHINES):
         shutil.copytree(old_wheel, site.host(address).root / "old")
-        site.install(address, "/opt/ledgermq-1", "/old", SYSTEMS_PYTHON)
+        site.install(address, "/opt/ledgermq-1", "/old")
     site.type(f"/opt/ledgermq-1/bin/ledgermq init prod {' '.join(MACHINES)}")
     for number, address in enumerate(MACHINES):
         bundle = f"n{number}.bundle"
@@ -138,7 +134,7 @@ def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, li
     files = site.at(MACHINES[1], "cat /etc/ledgermq/*.conf")
 
     said = site.apply()
-    assert re.search(r"(?s)Upgrade from .*way back.*doctor:.*release: 0\.9\.0 ->", said)
+    assert re.search(r"(?s)Upgrade from .*way back.*doctor:.*release: 0\.10\.0.* ->", said)
     assert "ledgermq-proxy.service on 192.168.0.11 was edited" in said
     order = re.findall(r"(?m)^Restarting ledgermq-(\S+)", said)
     kinds = ["namesrv", "broker@broker", "broker@second", "proxy"]
@@ -154,9 +150,6 @@ def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, li
     stored = set(site.type(f"python - <<'END'{READ}END").split())
     assert {body for log in logs for body in acknowledged(log)} <= stored
 
-    site.type("ledgermq init prod --close-metrics")
-    said = site.apply()
-    assert "second.conf: metricsToken: (no line) -> ***" in said
     site.type("mqadmin doctor")
 
     site.at(MACHINES[2], step("ln -sfT"))

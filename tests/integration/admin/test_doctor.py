@@ -484,7 +484,7 @@ def test_a_new_group_with_users_names_the_node_that_it_waits_for():
 
 
 def test_another_release_open_metrics_and_pure_python_are_named():
-    old = UP | {"brokerVersionDesc": "ledgermq-0.9.0", "isPurePython": "true"}
+    old = UP | {"brokerVersionDesc": "ledgermq-0.1.0", "isPurePython": "true"}
     new = UP | {"brokerVersionDesc": "ledgermq-0.10.0"}
     statuses = {"a:1": new, "b:1": old, "c:1": new | {"openMetrics": "true"}}
     facts = facts_of({"n": info(*statuses)}, statuses=statuses, now_ms=60_000)

@@ -2,6 +2,7 @@
 
 import io
 import re
+import subprocess
 import tarfile
 from importlib.metadata import distribution
 from pathlib import Path
@@ -12,7 +13,8 @@ import pytest
 from msgspec.structs import replace
 
 import ledgermq
-from ledgermq.deploy.apply import on_machine, package, patience, review
+from ledgermq.base.release import OLDEST_PEER_VERSION
+from ledgermq.deploy.apply import link, on_machine, package, patience, review
 from ledgermq.deploy.apply.differences import Differences
 from ledgermq.deploy.apply.edits import edits_of
 from ledgermq.deploy.apply.facts import Facts, Progress, Server
@@ -24,7 +26,7 @@ from ledgermq.deploy.bundle import CONFS, values_in
 from ledgermq.deploy.folder import write_change
 from ledgermq.deploy.record import Applied, Change, Record
 from ledgermq.tooling.errors import CommandError
-from tests.unit.deploy.test_setup import HOSTS, run
+from tests.unit.deploy.test_setup import HOSTS, remove_token, run
 
 __all__ = ["run"]
 
@@ -70,6 +72,7 @@ def with_file(fleet: dict, more: str, applied: Applied | None = None, name="brok
 @pytest.mark.parametrize(
     ("line", "told"),
     [
+        ("carryUnreadEnable=false", "obsolete key carryUnreadEnable. Brokers carry"),
         ("fileReservedTme=1", "unknown key fileReservedTme. Did you mean fileReservedTime"),
         ("dLegerSelfId=n1", "identity"),
         ("brokerName=a", "identity"),
@@ -152,6 +155,28 @@ def test_an_option_changes_only_when_it_is_given(run, fleet):
         "second.conf": ["tls.server.mode"],
     }
     assert "Clients without TLS will be cut off." in found.warnings()
+
+
+def test_a_folder_without_a_token_applies_and_gets_one_from_init(run, fleet):
+    def notes() -> str:
+        survey = SimpleNamespace(machines=[differences(fleet)], is_empty=True)
+        return " ".join(review.notes(read_wish(PROD), survey))
+
+    remove_token(PROD)
+    bundles = read_wish(PROD).bundles
+    fleet = {each: replace(facts, files=bundles[each.host]) for each, facts in fleet.items()}
+    assert not any(edit.changes for edit in differences(fleet).edits)
+    assert "has no token" in notes()
+    run("init", "prod")
+    token = read_wish(PROD).plan.metrics_token
+    assert [e.changes for e in differences(fleet).edits] == [{"metricsToken": (None, token)}] * 3
+    assert "Prometheus will be cut off" in notes()
+
+
+def test_a_machine_without_python_is_told_how_to_get_one(tmp_path):
+    script = link._AS_ROOT.replace(link._PYTHONS, str(tmp_path / "python3"))
+    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    assert done.stderr.endswith("UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.14\n")
 
 
 def test_a_new_machine_gets_the_files_of_a_running_one(run, fleet):
@@ -289,5 +314,7 @@ def test_a_package_must_have_this_code(tmp_path):
 def test_extras_and_upgrade_steps():
     metadata = distribution("ledgermq").read_text("METADATA")
     assert extras_in(metadata, {"aiohttp", "jinja2", "obstore"}) == ["s3"]
-    assert package.upgrade_steps("0.9.0").startswith("### Upgrade from 0.9.0")
-    assert "Stores of earlier releases" not in package.upgrade_steps("0.9.0")
+    steps = package.upgrade_steps(OLDEST_PEER_VERSION)
+    assert steps.startswith(f"### Upgrade from {OLDEST_PEER_VERSION}\n")
+    assert "\n1. " in steps
+    assert "Stores of" not in steps

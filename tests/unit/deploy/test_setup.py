@@ -1,6 +1,7 @@
 """`ledgermq init`, and `ledgermq join` in a temporary folder with recorded commands."""
 
 import errno
+import json
 import os
 import pwd
 import re
@@ -347,13 +348,26 @@ def test_a_recovered_folder_gives_no_id_twice(run):
     assert not files("n1", "new")["server.pem"]
 
 
-def test_an_older_folder_closes_its_metrics_only_when_asked(run, machine):
-    plan = Path("prod/cluster.json")
-    plan.write_text(re.sub(r',\s*"metrics_token": "\w+"', "", plan.read_text()))
-    run("init", "prod")
+def remove_token(folder: Path) -> None:
+    """Give a folder version 1, which has no token for the metrics."""
+    plan = json.loads((folder / "cluster.json").read_text()) | {"version": 1}
+    del plan["metrics_token"]
+    (folder / "cluster.json").write_text(json.dumps(plan))
+    for path in folder.glob("*.bundle"):
+        old = {name: re.sub(rb"metricsToken=.*\n", b"", x) for name, x in unpack(path).items()}
+        path.write_bytes(pack(old))
+
+
+def test_an_older_folder_gets_a_token_for_its_metrics(run, machine):
+    remove_token(Path("prod"))
     run("join", "prod/n0.bundle")
     assert not any(b"metricsToken" in text for text in machine.files().values())
-    assert "give Prometheus" in run("init", "prod", "--close-metrics")
+    assert "give Prometheus" in run("init", "new", "--recover", "prod/n0.bundle")
+    assert b"metricsToken=" in files("n0", "new")["broker.conf"]
+    assert "give Prometheus" in run("init", "prod")
+    token = broker("n1")["metricsToken"]
+    assert "give Prometheus" not in run("init", "prod")
+    assert broker("n1")["metricsToken"] == token
     assert run("join", "prod/n0.bundle").count("Added metricsToken") == 3
     assert machine.files() == files("n0")
     [job] = yaml.safe_load(Path("prod/prometheus.yml").read_text())["scrape_configs"]

@@ -37,8 +37,8 @@ def findings(tables: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
             f"anyone can read the metrics of {servers}",
             "They have accounts, but their metrics show the names and counts of all topics",
             "these servers have no metricsToken",
-            "Run ledgermq init FOLDER --close-metrics, and follow its steps. Without such a folder,"
-            " set that key at all servers, and give it to Prometheus (docs/operate.md)",
+            "Run ledgermq init FOLDER, and follow its steps. Without such a folder, set that key at"
+            " all servers, and give it to Prometheus (docs/operate.md)",
         )
     exposed = _servers_by_text(tables, IS_OPEN).get("true")
     if exposed and any(HAS_ACCOUNTS in table for table in tables.values()):

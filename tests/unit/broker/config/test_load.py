@@ -224,6 +224,12 @@ def test_queue_file_size_is_rounded_up_to_whole_entries(tmp_path: Path) -> None:
             id="unknown key, similar to a known one",
         ),
         pytest.param(
+            "carryUnreadEnable=false",
+            "broker.conf:1: obsolete key carryUnreadEnable is ignored. Brokers carry unread"
+            " messages, so delete it",
+            id="removed key",
+        ),
+        pytest.param(
             "zzz=1",
             "broker.conf:1: unknown key zzz is ignored. List the keys with: mqbroker -p",
             id="unknown key, similar to none",

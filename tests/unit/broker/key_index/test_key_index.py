@@ -323,7 +323,7 @@ async def test_the_entries_of_removed_records_take_no_space(
     await put_from(index, log, 0)
     await index.remove_below(log[900].offset, disk_bytes=1 << 30)
     before = used_bytes()
-    assert before >= 4500 * 20, "a large disk keeps them, so that 0.9.0 need not rebuild the file"
+    assert before >= 4500 * 20, "they take too small a share of a large disk to be freed"
     await index.remove_below(begin_pos, disk_bytes=1 << 20)
     assert used_bytes() <= kept * 30 + 5 * os.sysconf("SC_PAGESIZE")
     assert await has_all_kept_keys(index)
