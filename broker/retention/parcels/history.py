@@ -55,6 +55,26 @@ class Parcels(History):
         start = max(offset, self.first_offset(key))
         return within(self.catalog.pieces(key), start, self._local(key).min_offset)
 
+    async def store_ms(self, piece: Piece, offset: int) -> int:
+        """Return the store time of a carried message."""
+        if offset == piece.run.first:
+            return piece.run.first_ms
+        return peek_record((await self.catalog.records(piece, [offset]))[0]).store_timestamp_ms
+
+    async def first_since(self, key: QueueKey, store_ms: int) -> int | None:
+        """Return the offset of the first carried message that was stored then or later, if any."""
+        for piece in [p for p in self.carried(key) if p.run.last_ms >= store_ms]:
+            low, high = piece.start, piece.stop
+            while low < high and piece.run.first_ms < store_ms:
+                middle = (low + high) // 2
+                if await self.store_ms(piece, middle) < store_ms:
+                    low = middle + 1
+                else:
+                    high = middle
+            if low < piece.stop:
+                return low
+        return None
+
     async def removed(self, key: QueueKey, pos: int) -> list[range]:
         """Return the offsets of a queue that are lost if the log begins at a position."""
         local, archive = self._local(key), self._archive()
@@ -210,30 +230,16 @@ class _Carried(OldMessages):
         found.records = b"".join(records)
         return found
 
-    async def _store_ms(self, piece: Piece, offset: int) -> int:
-        if offset == piece.run.first:
-            return piece.run.first_ms
-        return peek_record((await self._catalog.records(piece, [offset]))[0]).store_timestamp_ms
-
     @override
     async def store_time_at(self, offset: int) -> int | None:
         piece, following = await self._next(offset)
         if piece is not None and following == offset:
-            return await self._store_ms(piece, offset)
+            return await self._parcels.store_ms(piece, offset)
         return await self._archived.store_time_at(offset) if self._archived else None
 
     @override
     async def offset_by_time(self, store_ms: int) -> int:
         await self._next(0)
-        low = self._local.min_offset
-        for piece in [p for p in self._parcels.carried(self._key) if p.run.last_ms >= store_ms]:
-            low, high = piece.start, piece.stop
-            while low < high and piece.run.first_ms < store_ms:
-                middle = (low + high) // 2
-                if await self._store_ms(piece, middle) < store_ms:
-                    low = middle + 1
-                else:
-                    high = middle
-            if low < piece.stop:
-                break
+        low = await self._parcels.first_since(self._key, store_ms)
+        low = self._local.min_offset if low is None else low
         return min(await self._archived.offset_by_time(store_ms), low) if self._archived else low

@@ -1,7 +1,7 @@
 """Which parcel has each carried message of a queue. No I/O."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -80,3 +80,19 @@ def reach(pieces: Sequence[Piece], offset: int) -> int:
         n -= 1
         offset = pieces[n].start
     return offset
+
+
+def neighbours(staying: Sequence[Piece], moving: Mapping[range, int]) -> Iterator[Piece]:
+    """Yield the pieces that join some moving offsets, the nearest first; `moving` has their bytes.
+
+    A piece joins only if it grows by half, so each message gets few further copies.
+    """
+    by_start, by_stop = {p.start: p for p in staying}, {p.stop: p for p in staying}
+    for offsets, moved in moving.items():
+        start, stop, size = offsets.start, offsets.stop, moved
+        while near := [p for p in (by_stop.get(start), by_start.get(stop)) if p]:
+            if (piece := min(near, key=attrgetter("size"))).size > 2 * size:
+                break
+            del by_start[piece.start], by_stop[piece.stop]
+            start, stop, size = min(start, piece.start), max(stop, piece.stop), size + piece.size
+            yield piece

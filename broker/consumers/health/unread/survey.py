@@ -194,9 +194,9 @@ class HoldSurvey:
 
     async def _first_young(self, key: QueueKey, scope: Scope) -> int:
         parcels = self._engine.parcels
-        if has_pieces := parcels.catalog.pieces(key):
-            for piece in (p for p in parcels.carried(key) if p.run.last_ms > scope.old_ms):
-                return piece.start
+        has_pieces = parcels.catalog.pieces(key)
+        if has_pieces and (first := await parcels.first_since(key, scope.old_ms + 1)) is not None:
+            return first
         if not (has_pieces or scope.young_pos):
             return 0
         return await self._sizes.offset_from(self._reader.queue(*key), scope.young_pos)

@@ -20,7 +20,15 @@ from ledgermq.broker.retention.parcels.format import (
     key_of,
     unpack,
 )
-from ledgermq.broker.retention.parcels.pieces import Parcel, Piece, gaps, insert, reach, within
+from ledgermq.broker.retention.parcels.pieces import (
+    Parcel,
+    Piece,
+    gaps,
+    insert,
+    neighbours,
+    reach,
+    within,
+)
 from ledgermq.remoting.message import MAX_PROPERTIES_BYTES, encode_record
 
 PARCEL_BYTES = 4000
@@ -132,3 +140,20 @@ def test_pieces_have_the_newest_copy_of_each_offset(seed: int) -> None:
             assert missing == [n for n in asked if n not in newest]
             hole = max(n for n in range(-1, asked.stop) if n not in newest)
             assert reach(pieces, asked.stop) == hole + 1
+
+
+@pytest.mark.parametrize(
+    ("sizes", "joined"),
+    [
+        ([900, 300, 100, 100, 900], [2, 3, 1, 0, 4]),
+        ([100, 900, 150, 900, 100], [2]),
+        ([300] * 5, []),
+    ],
+)
+def test_a_neighbour_joins_if_it_grows_by_half(sizes: list[int], joined: list[int]) -> None:
+    pieces = [
+        Piece(first, first + 1, Run("T", 0, first, 1, size, 0, 0, 0, 0, 0), 0, Parcel(0, 0, 0, 0))
+        for first, size in zip([0, 1, 2, 4, 5], sizes, strict=True)
+    ]
+    assert [*neighbours(pieces, {range(3, 4): 100})] == [pieces[n] for n in joined]
+    assert [*neighbours(pieces, {range(7, 8): 1000})] == []
