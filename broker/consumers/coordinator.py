@@ -118,7 +118,9 @@ class Coordinator(BrokerService):
         )
         queues = Queues(engine, clients, self.backlogs, pops.count)
         self.watch = ConsumerWatch(config, engine, clients, popped, queues, obstacles)
-        self.marks = ReadMarks(config, engine, clients, popped, self.backlogs)
+        self.marks = ReadMarks(
+            engine, clients, popped, self.backlogs, forward if config.in_group else None
+        )
         self.last_reset: AnsweredReset | None = None
         # By consumer group and client id, while a large request for locks is served.
         self.lock_turns = WeakValueDictionary[tuple[str, str], asyncio.Lock]()

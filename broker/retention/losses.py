@@ -90,7 +90,7 @@ class Losses:
         match event:
             case OffsetsReset(offsets, is_commit):
                 for group, topic in () if is_commit else {key[:2] for key in offsets}:
-                    self._forget(group, topic)
+                    forget_losses(self._node, group, topic)
             case (
                 MemberJoined()
                 | MemberLeft()
@@ -103,10 +103,12 @@ class Losses:
             case _:
                 assert_never(event)
 
-    def _forget(self, group: str, topic: str) -> None:
-        for name in topic, pop_retry_topic(group, topic), retry_topic(group):
-            if self._node.ready and _stored(self._node, group, name).number:
-                _store(self._node, group, name, Loss())
+
+def forget_losses(node: BrokerNode, group: str, topic: str) -> None:
+    """End the report of a group's losses in a topic and in its retries."""
+    for name in topic, pop_retry_topic(group, topic), retry_topic(group):
+        if node.ready and _stored(node, group, name).number:
+            _store(node, group, name, Loss())
 
 
 def recent_losses(node: BrokerNode, group: str) -> dict[str, Loss]:

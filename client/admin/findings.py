@@ -1,13 +1,12 @@
 """The health of a consumer group as programs and operators read it. No I/O."""
 
-import re
-import shlex
 from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
 
 from ledgermq.base.errors import short_name
+from ledgermq.base.shell import shell_word
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 
@@ -188,13 +187,19 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "has lost unread messages of {topic}",
         "Within the last hour, their retention time has ended, or a broker's disk has needed room",
         "Send them again. To prevent this, enlarge the disk, or keep messages longer. This finding"
-        " ends after an hour, or when you reset the group's offsets: mqadmin help"
-        " resetOffsetByTime",
+        " ends after an hour, or when you reset the group's offsets. If the group does not need"
+        " this topic: mqadmin leaveTopic -g {group} -t {topic}",
     ),
     Kind.REMOVED_WHILE_IDLE: (
         "keeps losing messages of {topic}, which it does not read",
         "It has read nothing since its last loss was reported",
-        "Start a consumer. If the group is obsolete, delete it: mqadmin help deleteSubGroup",
+        "Start a consumer, or delete the group if it is obsolete. If it does not need this topic:"
+        " mqadmin leaveTopic -g {group} -t {topic}",
+    ),
+    Kind.DROPPED_TOPIC: (
+        "holds messages of {topic}, to which its members do not subscribe",
+        "A group holds each topic that it has used, because it may read that topic again",
+        "If it does not need this topic: mqadmin leaveTopic -g {group} -t {topic}",
     ),
     Kind.UNREAD_NAMES: (
         "lags because names of {topic} have no subscriber",
@@ -235,6 +240,7 @@ _SKIP_KEY: Final = (
     "Only these keys wait. Fix their handler, or give it a timeout. To dead-letter the oldest"
     " message: mqadmin skipKey -g {group} -t {topic} -k {key}"
 )
+_NOTES: Final = Kind.UNREAD_NAMES, Kind.OUTDATED_CLIENT, Kind.REMOVED_WHILE_IDLE, Kind.DROPPED_TOPIC
 _NEWER: Final = ("has the problem {kind}", "A newer broker reports it", "Upgrade this program")
 
 
@@ -316,7 +322,7 @@ def is_problem(state: str, kind: str) -> bool:
     """Whether a cause needs a repair: members may stand by on purpose, unless they are needed."""
     if kind == Kind.IDLE_MEMBERS:
         return state in (State.FALLING_BEHIND, State.CATCHING_UP)
-    return kind not in (Kind.UNREAD_NAMES, Kind.OUTDATED_CLIENT, Kind.REMOVED_WHILE_IDLE)
+    return kind not in _NOTES
 
 
 def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupHealth:
@@ -337,25 +343,16 @@ def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupH
     )
 
 
-def _shell_word(text: str) -> str:
-    """Quote text for a shell, in characters that a terminal or a page shows unchanged."""
-    if text.isprintable() and "  " not in text:
-        return shlex.quote(text)
-    data = text.encode(errors="replace")
-    escaped = re.sub(rb"[^\w.-]", lambda byte: b"\\%03o" % ord(byte[0]), data)
-    return f"$'{escaped.decode()}'"
-
-
 def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
     texts = _TEXTS | _OF_BATCHES if cause.batch_size > 1 else _TEXTS
     problem, why, repair = texts.get(cause.kind, _NEWER)
     cause = replace(cause, clients=list(map(short_name, cause.clients)))
     # A client chooses its id, and an operator may paste the command into a shell.
-    client = _shell_word(cause.clients[0]) if cause.clients else "<client id>"
+    client = shell_word(cause.clients[0]) if cause.clients else "<client id>"
     names = {"group": group, "topic": cause.topic, "client": client, "kind": cause.kind}
     names["since_ms"] = str(cause.since_ms)
     if cause.stuck_keys:
-        names["key"], repair = _shell_word(cause.stuck_keys[0]), _SKIP_KEY
+        names["key"], repair = shell_word(cause.stuck_keys[0]), _SKIP_KEY
         problem = problem.replace("blocks its queue", "blocks its key")
     subject = "the consumers of the" if cause.kind == Kind.DIFFERENT_SUBSCRIPTIONS else "the"
     return GroupFinding(
@@ -363,7 +360,7 @@ def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
         problem=f"{subject} group {group} {problem.format(**names)}",
         cause=why,
         evidence="; ".join(filter(None, _evidence(cause))),
-        repair=repair.format(**names),
+        repair=cause.repair or repair.format(**names),
         queues=tuple(MessageQueue(cause.topic, cause.broker_name, n) for n in cause.queue_ids),
         clients=tuple(cause.clients),
         offset=cause.offset if cause.offset >= 0 else None,

@@ -21,6 +21,7 @@ from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest, Gro
 from ledgermq.remoting.headers.offset import (
     CloneOffsetsRequest,
     InvokeResetOffsetRequest,
+    LeaveTopicRequest,
     UpdateConsumerOffsetRequest,
 )
 from ledgermq.remoting.headers.pop import SkipKeyRequest, SkipKeyResponse
@@ -28,7 +29,7 @@ from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeSt
 from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import RETRY_PREFIX
 
-from .session import Session
+from .session import Session, in_turn
 
 # Refusals of brokers that a consumer group does not use.
 GROUP_UNKNOWN = (ResponseCode.CONSUMER_NOT_ONLINE, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
@@ -227,6 +228,23 @@ async def skip_first_of_key(
         f"no message of the key {key!r} waits for the consumer group {group} in {topic}",
         "The group must be ordered by key. mqadmin doctor names its stuck keys",
     )
+
+
+async def leave_topic(session: Session, group: str, topic: str) -> None:
+    """Remove a topic from a consumer group at each leader of the topic."""
+    header, unused = LeaveTopicRequest(group=group, topic=topic), ResponseCode.QUERY_NOT_FOUND
+    codes = set[int]()
+
+    async def leave(_name: str, address: str) -> None:
+        reply = await session.call_broker(address, RequestCode.LEAVE_TOPIC, header, accept={unused})
+        codes.add(reply.code)
+
+    await in_turn(await session.leaders_of(topic), leave)
+    if ResponseCode.SUCCESS not in codes:
+        raise AdminError(
+            f"the consumer group {group} has never used the topic {topic}; nothing was changed",
+            f"List its topics: mqadmin consumerProgress -g {group}",
+        )
 
 
 async def clone_offsets(

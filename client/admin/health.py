@@ -37,6 +37,7 @@ _MAX_STACKS: Final = 20
 _STACKS_S: Final = 3.0
 # At brokers without reports, the members of a larger group are not compared.
 _MAX_COMPARED: Final = 200
+_OF_RETENTION: Final = Kind.HOLDS_DISK, Kind.REMOVED_MESSAGES, Kind.REMOVED_WHILE_IDLE
 
 
 async def group_health(session: Session, group: str) -> GroupHealth:
@@ -112,19 +113,26 @@ def combined(parts: Sequence[GroupReport]) -> GroupReport:
 
 
 def _unconnected(part: GroupReport, topics: set[str]) -> GroupReport:
-    """Return the report of a leader without members: it counts only for the topics they read."""
+    """Return the report of a leader without members: only the topics that they read stall."""
+    detail = "no member is connected to this broker"
     causes = [
-        replace(c, kind=Kind.UNREAD_QUEUE, detail="no member is connected to this broker")
-        if c.kind == Kind.NO_MEMBERS
-        else c
+        replace(c, kind=Kind.UNREAD_QUEUE, detail=detail) if c.kind == Kind.NO_MEMBERS else c
         for c in part.causes
         if c.topic in topics or not c.topic
     ]
+    # The members have dropped the other topics, which still hold messages.
+    others = [c for c in part.causes if c.topic and c.topic not in topics]
+    held = [c for c in others if c.kind in _OF_RETENTION]
+    held += (
+        Cause(kind=Kind.DROPPED_TOPIC, broker_name=c.broker_name, topic=c.topic, detail=detail)
+        for c in others
+        if c.kind == Kind.NO_MEMBERS and not c.topic.startswith(RETRY_PREFIX)
+    )
     if not part.causes and part.lag_ms > part.max_wait_ms:  # no cause names their topic yet
         return replace(part, state=State.UNKNOWN)
     if not causes:
-        return replace(part, state=State.KEEPING_UP, lag_ms=0, causes=[])
-    return replace(part, state=State.STUCK, causes=causes)
+        return replace(part, state=State.KEEPING_UP, lag_ms=0, causes=held)
+    return replace(part, state=State.STUCK, causes=causes + held)
 
 
 async def _with_details(session: Session, group: str) -> dict[str, GroupHealth]:

@@ -157,6 +157,14 @@ async def of_skip(
     yield _retries(group, topic, {q: at for q, at in everything.items() if q.topic not in skipped})
 
 
+async def of_leaving(session: Session, group: str, topic: str) -> Effects:
+    """A consumer group stops holding a topic, and the retries of its pops there."""
+    for effect in await _unreachable(session, [topic]):
+        yield effect
+    own, queues = (topic, _pop_retry_topic(group, topic)), await _queues(session, group)
+    yield await _loss(session, group, topic, [at for q, at in queues.items() if q.topic in own])
+
+
 def _retries(group: str, topic: str, queues: _Queues) -> Effect:
     """Return the retries in these queues that outlast a reset in a topic."""
     own = {RETRY_PREFIX + group, _pop_retry_topic(group, topic), topic}

@@ -133,6 +133,14 @@ async def put_topics(
     await session.call_broker(address, code, header, body=topics.encode())
 
 
+async def mark_topic_read(session: Session, topic: str) -> None:
+    """Tell each leader of a topic that the topic waits for no first consumer group."""
+    code, header = RequestCode.MARK_TOPIC_READ, TopicRequest(topic=topic)
+    await in_turn(
+        await session.leaders_of(topic), lambda _, at: session.call_broker(at, code, header)
+    )
+
+
 async def delete_topic(
     session: Session,
     topic: str,

@@ -40,6 +40,8 @@ class Admin(BlockingClient[admin.Admin]):
     reset = blocking(admin.Admin.reset)
     stuck_keys = blocking(admin.Admin.stuck_keys)
     skip_key = blocking(admin.Admin.skip_key)
+    leave_topic = blocking(admin.Admin.leave_topic)
+    mark_topic_read = blocking(admin.Admin.mark_topic_read)
     message = blocking(admin.Admin.message)
     dead_letters = blocking(admin.Admin.dead_letters)
     redeliver = blocking(admin.Admin.redeliver)

@@ -15,6 +15,7 @@ from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.hooks import Hooks
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import RETRY_PREFIX
 
 from . import TrialError
 
@@ -79,7 +80,15 @@ class Draining(Hooks):
         consumer = self._consumer
         if isinstance(consumer, Consumer):  # it would commit only every 5 s
             await consumer._member.commit_all(consumer._timeout_ms)
-        queues = await admin.lag(consumer.group)
+        # The group's lag includes the topics that this consumer does not read.
+        group = consumer.group
+        names = (
+            consumer._member.subscriptions
+            if isinstance(consumer, Consumer)
+            else consumer._pops._subscriptions
+        )
+        own = {*names, RETRY_PREFIX + group, *(f"{RETRY_PREFIX}{group}_{name}" for name in names)}
+        queues = [one for one in await admin.lag(group) if one.queue.topic in own]
         lag = sum(queue.lag for queue in queues)
         if not lag or isinstance(consumer, Consumer) or consumer._pops.names is None:
             return lag

@@ -1,6 +1,6 @@
 """How a consumer group gets on, as the surveys show it without asking its members. No I/O."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from ledgermq.base.errors import short_name
@@ -58,7 +58,7 @@ class Progress(NamedTuple):
         upgrades: see `ClientTable.upgrades`; None if the group is not ordered.
         removed, threatened: see `RemovedMessages`.
         holding: see `Holds.causes`.
-        unsubscribed: see `Survey`.
+        unsubscribed, dropped: see `Survey`.
     """
 
     now: Now
@@ -81,6 +81,12 @@ class Progress(NamedTuple):
     holding: Sequence[Cause] = ()
     unsubscribed: Sequence[Backlog] = ()
     skipped: Sequence[Cause] = ()
+    dropped: Mapping[str, int] = {}
+
+    def a_topic_is_dropped(self) -> Iterator[Cause]:
+        """Yield a cause for each topic that has a backlog, and to which no member subscribes."""
+        for topic, lag in self.dropped.items():
+            yield Cause(topic=topic, detail=f"it has {lag} unread messages there in a broker group")
 
     def names_lack_a_subscriber(self) -> Iterator[Cause]:
         """Yield a cause if messages of a lite consumer group wait for a subscription."""
@@ -183,7 +189,8 @@ class Progress(NamedTuple):
 
     def report(self, causes: Sequence[Cause]) -> GroupReport:
         """Return the group's state, with its confirmed causes."""
-        report = GroupReport(state=self._state(causes), members=self.members, lag=self.lag)
+        report = GroupReport(state=self._state(causes), members=self.members)
+        report.lag = self.lag + sum(self.dropped.values())
         report.lag_ms = max((self.now.age_ms(q.stored_ms) for q in self.queues), default=0)
         report.left_ms = self._left_ms() if report.state == State.CATCHING_UP else 0
         report.max_wait_ms = self.max_wait_ms

@@ -1,5 +1,6 @@
 """Turns the backlog of a consumer group into the facts of a survey: ages, history and counts."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
@@ -29,14 +30,16 @@ class Survey(NamedTuple):
     """What one visit has measured.
 
     Attributes:
-        lag: the number of unfinished messages.
+        lag: the number of unfinished messages, without those of `dropped`.
         queues: those in which a message is unfinished.
         unsubscribed: those in which all waiting keys are names without a subscriber.
+        dropped: the unfinished messages of each topic that the members have dropped.
     """
 
     lag: int
     queues: list[QueueFacts]
     unsubscribed: list[Backlog]
+    dropped: Counter[str]
 
 
 class Queues:
@@ -69,7 +72,7 @@ class Queues:
     async def survey(
         self,
         group: str,
-        readings: Iterable[Reading],
+        readings: Sequence[Reading],
         before: Mapping[Place, QueueFacts] | None,
         outcomes: Outcomes,
         now: Now,
@@ -80,6 +83,9 @@ class Queues:
             before: the queues of its last survey; None: there was none, so any message may be old.
         """
         measured = {r: await self.backlogs.of_topic(group, r) for r in readings}
+        dropped = Counter[str]()
+        for reading in (r for r in readings if r.is_dropped):
+            dropped[reading.origin] += sum(queue.lag for queue in measured.pop(reading))
         filtered = self.backlogs.filtered(group)
         totals = await self._totals(group, measured, filtered, outcomes.totals)
         if outcomes.totals is None and (start := await self._start_of(group, totals, now)):
@@ -110,7 +116,7 @@ class Queues:
                 earlier = queue if before is None else before.get(queue.place)
                 await self._add_times(queue, earlier, now)
                 queues.append(queue)
-        return Survey(lag, queues, unsubscribed)
+        return Survey(lag, queues, unsubscribed, +dropped)
 
     async def _start_of(self, group: str, totals: Totals, now: Now) -> Totals | None:
         """Return the totals before a group's recent dead letters; None if it has none.

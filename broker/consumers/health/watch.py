@@ -89,7 +89,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         self._popped = popped
         self._queues = queues
         self.backlogs = queues.backlogs
-        self.holders = Holders(config, engine, clients, queues.backlogs)
+        self.holders = Holders(config, engine, clients, queues.backlogs, popped.keys)
         self.holds = HoldSurvey(config, engine, popped, queues.backlogs, self.holders)
         self.removed = RemovedMessages(config, engine, clients, queues.backlogs, self.holders)
         self._obstacles = obstacles
@@ -112,11 +112,11 @@ class ConsumerWatch(LeaderTask, BrokerService):
                 is_last = self._clients.consumer_group(group) is None
                 if is_last and how is Departure.DISCONNECTED and not member.broadcasts:
                     self._vanished(group, member.topics)
-                self._outdate([group])
+                self._review_skips([group])
             case MemberJoined(group):
-                self._outdate([group])
+                self._review_skips([group])
             case OffsetsReset(offsets):
-                self._outdate({group for group, _, _ in offsets})
+                self._review_skips({group for group, _, _ in offsets})
             case GroupDeleted(group):
                 self._tracks.pop(group, None)
                 self._deaths.pop(group, None)
@@ -127,13 +127,18 @@ class ConsumerWatch(LeaderTask, BrokerService):
             case _:
                 assert_never(event)
 
-    def _outdate(self, groups: Iterable[str]) -> None:
+    def outdate(self, group: str) -> None:
+        """Survey a group again before its next report is served."""
+        if group in self._tracks:
+            self._outdated.add(group)
+
+    def _review_skips(self, groups: Iterable[str]) -> None:
         """An operator who follows an outdated report would replay the messages again."""
         for group in groups:
             if track := self._tracks.get(group):
                 reported = {c.topic for c in track.report.causes if c.kind == Kind.SKIPPED_MESSAGES}
                 if reported and reported != {c.topic for c in self._obstacles.skipped(group)}:
-                    self._outdated.add(group)
+                    self.outdate(group)
 
     def _vanished(self, group: str, subscribed: Sequence[str]) -> None:
         if self._engine.node.ready and group in self._engine.metadata.groups:
@@ -336,6 +341,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
             threatened=await self.removed.threat(group, track.readings, queues),
             holding=self.holds.causes(group),
             unsubscribed=survey.unsubscribed,
+            dropped=survey.dropped,
         )
 
     async def _report(
@@ -377,7 +383,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         if (track := self._tracks.get(group)) is None:
             return
         queues, readings = list(track.judged.values()), list(self.backlogs.readings(group))
-        origins = [r for r in readings if not topics.is_retry(r.topic)]
+        origins = [r for r in readings if not (topics.is_retry(r.topic) or r.is_dropped)]
         pops = any(one.is_popped for one in origins) or any(queue.is_popped for queue in queues)
         stalled = [queue for queue in queues if queue.is_stalled(now)]
         facts = GroupFacts(

@@ -24,7 +24,8 @@ from .limits import bytes_text
 
 # Delayed messages and open transactions wait in these topics, and count as one topic: the first.
 WAITING_TOPICS: Final = (WHEEL_TOPIC, SCHEDULE_TOPIC, HALF_TOPIC)
-_FURTHER_GROUPS: Final = 2
+# A text has the commands for at most so many holders.
+_NAMED_HOLDERS: Final = 3
 
 
 class Strength(IntEnum):
@@ -40,6 +41,22 @@ class Strength(IntEnum):
     KEPT = 3
 
 
+class WayOut(NamedTuple):
+    """How an operator ends a hold.
+
+    Attributes:
+        command: the arguments of `mqadmin` that give the messages up.
+        reason: why the hold lasts; "" for a worker that is only stopped or slow.
+        remedy: what ends the hold without a loss.
+        key: the stuck key, if there is one.
+    """
+
+    command: str
+    reason: str = ""
+    remedy: str = "Let its consumers work"
+    key: str | None = None
+
+
 class Hold(NamedTuple):
     """The messages of a topic that are held with one strength.
 
@@ -48,6 +65,7 @@ class Hold(NamedTuple):
         young_pos: the same, without those that may go when a disk needs room.
         number: how many they are.
         groups: the unread messages of each consumer group that holds some.
+        ways_out: that of each of these groups.
     """
 
     topic: str
@@ -56,6 +74,7 @@ class Hold(NamedTuple):
     young_pos: float
     number: int = 1
     groups: Mapping[str, int] = {}
+    ways_out: Mapping[str, WayOut] = {}
 
 
 class WaitingShare(NamedTuple):
@@ -155,7 +174,7 @@ def refusal_text(unread: Unread, topic: str, cluster: str, closed: Collection[st
 
     The ways out are those of another `closed` topic if that has taken the room: it is twice as
     large, or it is larger and has the dead letters of a holder, which then cannot reject messages.
-    The retries of its holders are only named, because its own command covers all those groups.
+    The retries of its holders are only named, because its own commands cover them.
     """
     text = holders_text(unread, topic, cluster)
     sizes = {**unread.sizes, **dict.fromkeys(WAITING_TOPICS, unread.waiting.size)}
@@ -174,37 +193,46 @@ def refusal_text(unread: Unread, topic: str, cluster: str, closed: Collection[st
 def holders_text(unread: Unread, topic: str, cluster: str) -> str:
     """Return who holds a topic's messages, and the ways out.
 
-    The last words are a command that ends the holds.
+    The last words are commands, one for each large holder. None exposes another consumer group.
     """
     if topic in WAITING_TOPICS:
         return _waiting_text(unread.waiting, cluster)
     holds = [h for h in unread.holds if h.topic == topic and h.young_pos < math.inf]
-    largest = max(holds, key=lambda hold: (hold.number, hold.strength))
-    lags = {group: number for hold in holds for group, number in hold.groups.items()}
-    groups, held = sorted(lags, key=lambda g: -lags[g]), held_text(unread, largest, largest.number)
-    command = ["updateTopic", "-c", cluster, "-t", topic, "-a", f"+{HOLD_UNREAD}=false"]
-    if largest.groups:
-        first = groups[0]
-        # A group that keeps up is no reason to end the holds of the whole topic.
-        others = [g for g in groups[1:] if lags[g] > lags[first] / 4 or g in unread.helpers]
-        further = ", ".join(others[:_FURTHER_GROUPS])
-        further += f" and {len(others) - _FURTHER_GROUPS} more" * (len(others) > _FURTHER_GROUPS)
-        cause = f"consumer group {first} holds {held_text(unread, largest, lags[first])}"
-        cause += further and f"; further groups: {further}"
-        remedy = f"Let {'their' if others else 'its'} consumers work"
-        command = command if others else ["skipAccumulatedMessage", "-g", first, "-t", topic]
-    elif topic.startswith(DLQ_PREFIX):
-        group = topic.removeprefix(DLQ_PREFIX)
-        cause, remedy = f"{held} are dead letters of consumer group {group}", "Replay them"
-    elif topic == CHECK_MAX_TIME_TOPIC:  # only the broker may change a system topic
-        cause, remedy = f"{held} are abandoned transactions", "Consume them"
-        command = ["skipAccumulatedMessage", "-g", TOOLS_GROUP, "-t", topic]
-    else:
-        cause, remedy = f"{held} wait for the topic's first consumer", "Start one"
-    return (
-        f"{cause}. {remedy}, enlarge the disk, or give these messages up: mqadmin"
-        f" {shlex.join(command)}"
-    )
+    # The holder of a hold without consumer groups is "".
+    holders = [(n, h, group) for h in holds for group, n in (h.groups or {"": h.number}).items()]
+    (most, hold, first), *rest = sorted(holders, key=lambda one: (-one[0], -one[1].strength))
+    # A group that keeps up needs no command.
+    named = {first: hold} | {g: h for n, h, g in rest if n > most / 4 or g in unread.helpers}
+    ways = {g: h.ways_out[g] if g else _unclaimed(topic, cluster) for g, h in named.items()}
+    if first and not ways[first].reason:  # a skip is a commit, so the topic then counts as read
+        ways.pop("", None)
+    held, (way, *others) = held_text(unread, hold, most), ways.values()
+    cause = f"consumer group {first} holds {held}" if first else f"{held} {way.reason}"
+    cause += f"; {way.reason}" * bool(first and way.reason)
+    if further := [group or "the topic itself" for group in ways][1:]:
+        more = len(ways) - _NAMED_HOLDERS
+        cause += f"; further holders: {', '.join(further[: _NAMED_HOLDERS - 1])}"
+        cause += f" and {more} more" * (more > 0)
+    commands = [one.command for one in (way, *others)[:_NAMED_HOLDERS]]
+    return f"{cause}. {advice_text(way.remedy, commands)}"
+
+
+def advice_text(remedy: str, commands: Sequence[str]) -> str:
+    """Return a sentence with the ways out of a refusal."""
+    typed = " && ".join(f"mqadmin {command}" for command in commands)
+    return f"{remedy}, enlarge the disk, or give these messages up: {typed}"
+
+
+def _unclaimed(topic: str, cluster: str) -> WayOut:
+    if topic.startswith(DLQ_PREFIX):
+        command = ["updateTopic", "-c", cluster, "-t", topic, "-a", f"+{HOLD_UNREAD}=false"]
+        reason = f"are dead letters of consumer group {topic.removeprefix(DLQ_PREFIX)}"
+        return WayOut(shlex.join(command), reason, "Replay them")
+    if topic == CHECK_MAX_TIME_TOPIC:  # only the broker may change a system topic
+        skip = f"skipAccumulatedMessage -g {TOOLS_GROUP} -t {topic}"
+        return WayOut(skip, "are abandoned transactions", "Consume them")
+    mark = shlex.join(["markTopicRead", "-t", topic])
+    return WayOut(mark, "wait for the topic's first consumer", "Start one")
 
 
 def _waiting_text(waiting: Waiting, cluster: str) -> str:

@@ -58,6 +58,7 @@ class Kind(StrEnum):
     RETENTION = "retention"
     FILLING_DISK = "filling_disk"
     REMOVED_WHILE_IDLE = "removed_while_idle"
+    DROPPED_TOPIC = "dropped_topic"
     UNREAD_NAMES = "unread_names"
     OUTDATED_CLIENT = "outdated_client"
     IDLE_MEMBERS = "idle_members"
@@ -82,6 +83,7 @@ class Cause(Body):
         stuck_keys: of a group that is ordered by key, the oldest first.
         since_ms: the store time of the first skipped message.
         batch_size: the number of messages that a batch handler has, including that message.
+        repair: the broker's advice, in English; "" if that of the kind applies.
     """
 
     kind: str = ""
@@ -100,6 +102,7 @@ class Cause(Body):
     stuck_keys: list[str] = []
     since_ms: int = 0
     batch_size: int = 1
+    repair: str = ""
 
 
 class GroupReport(Body):

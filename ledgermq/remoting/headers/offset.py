@@ -107,6 +107,13 @@ class CloneOffsetsRequest(Header):
     offline: bool = False
 
 
+class LeaveTopicRequest(Header):
+    """Code 77034, ledgermq: remove a topic from a consumer group, until it uses the topic again."""
+
+    topic: str
+    group: str
+
+
 class ResetOffsetRequest(Header):
     """Code 220, broker to consumer, one-way; the body carries the offsets."""
 

@@ -1,7 +1,8 @@
 """Who holds which messages; docs/retention.md lists the rules.
 
-A consumer group holds its backlog in a topic, with or without members. Dead letters are held until
-they are replayed, and a topic's messages until a program has read the topic.
+A program's consumer group holds what it has not committed in each topic that it uses, with or
+without members. Dead letters are held until they are replayed, and a topic's messages until a
+program has read the topic. What a `Reader` or a tool fetches changes nothing.
 """
 
 from collections.abc import Collection, Mapping
@@ -11,19 +12,21 @@ from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs, Reading
 from ledgermq.broker.consumers.health.facts import Backlog
+from ledgermq.broker.delivery.pop.keys.leases import KeyLeases
 from ledgermq.broker.engine import Engine
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.retention.exemptions import group_holds, topic_holds
-from ledgermq.broker.retention.room.holds import Strength
+from ledgermq.broker.retention.room.holds import Strength, WayOut
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
-from ledgermq.broker.state.hidden_rows import LAST_USE_ID, READ_BEFORE_IDS, LastUse
+from ledgermq.broker.state.hidden_rows import READ_BEFORE_IDS, TOPIC_USE_ID, TopicUse
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, TOOLS_GROUP
 
-from .fetched import release_fetched
-from .read_marks import is_marked_read, is_program, mark_read
+from .read_marks import is_marked_read, mark_read, released_offsets
+from .topic_uses import is_program
+from .ways_out import WaysOut
 
 # Popped messages are carried if at least this share of the messages behind them is unfinished too.
 # Otherwise they are redelivered before their file goes, so one long job holds no later message.
@@ -31,12 +34,13 @@ _UNFINISHED_SHARE, _FINISHED_ANYWAY = 1 / 4, 16
 
 
 class Part(NamedTuple):
-    """The held messages of a queue, from the offset `first` on; `group` may be ""."""
+    """The held messages of a queue, from the offset `first` on; only a group has a `way_out`."""
 
     key: QueueKey
     first: int
     strength: Strength
     group: str = ""
+    way_out: WayOut | None = None
 
 
 class Holders:
@@ -48,12 +52,13 @@ class Holders:
         engine: Engine,
         clients: ClientTable[Connection],
         backlogs: Backlogs,
+        keys: KeyLeases,
     ) -> None:
         self._config = config
-        self._engine = engine
         self._node, self._reader = engine.node, engine.reader
         self._clients = clients
         self._backlogs = backlogs
+        self._ways_out = WaysOut(config, engine.node, clients, backlogs, keys)
 
     # --- consumer groups ----------------------------------------------------------------------
 
@@ -63,8 +68,8 @@ class Holders:
         return all(topic is not None and topic_holds(topic, self._config) for topic in known)
 
     def readings(self, group: str) -> list[Reading]:
-        """Return the topics that a group has not left for good, whatever its members subscribe."""
-        return list(filter(self.counts, self._backlogs.readings(group, with_former=True)))
+        """Return the topics of a group that hold unread messages."""
+        return list(filter(self.counts, self._backlogs.readings(group)))
 
     def strength(self, group: str, reading: Reading) -> Strength | None:
         """Return how a group holds its backlog in one of its `readings`; None: it does not."""
@@ -80,9 +85,9 @@ class Holders:
         is_known = group in self._node.metadata.groups and is_program(group)
         return is_known and self._clients.message_model(group) != "BROADCASTING"
 
-    async def _has_only_looked(self, group: str, topic: str) -> bool:
-        """Whether a group without members has polled a topic, and has never committed there."""
-        has_polled = self._node.query_offset(group, topic, LAST_USE_ID) == LastUse.POLLS
+    async def _is_released(self, group: str, topic: str) -> bool:
+        """Whether 0.10.0 has released a topic, because its poller had stopped without a commit."""
+        has_polled = self._node.query_offset(group, topic, TOPIC_USE_ID) == TopicUse.POLLS
         if not has_polled or await self._backlogs.has_committed(group, topic):
             return False
         return self._clients.consumer_group(group) is None
@@ -94,35 +99,27 @@ class Holders:
 
     async def parts(self, group: str, reading: Reading) -> list[Part]:
         """Return what a group holds in one of its `readings`."""
-        strength = self.strength(group, reading)
-        return [] if strength is None else await self._unread(group, reading, strength)
-
-    async def _unread(self, group: str, reading: Reading, strength: Strength) -> list[Part]:
-        is_kept, found = strength is Strength.KEPT, []
-        if not is_kept and await self._has_only_looked(group, reading.topic):
+        strength, found = self.strength(group, reading), list[Part]()
+        is_kept = strength is Strength.KEPT
+        if strength is None or (not is_kept and await self._is_released(group, reading.topic)):
             return []
-        pulled = None if is_kept else self._pulled(group, reading.topic)
+        queues = [q for q in await self._backlogs.of_topic(group, reading) if q.head < q.end]
+        if not queues:
+            return []
+        way_out = self._ways_out.choose(group, reading, queues, is_kept=is_kept)
         has_members = self._clients.consumer_group(group) is not None
         rows = self._node.query_rows(group, reading.topic)
         has_marks = not is_kept and max(rows, default=0) >= READ_BEFORE_IDS.start
-        for queue in await self._backlogs.of_topic(group, reading):
-            if queue.head == queue.end:
-                continue
-            key, is_plain = (reading.topic, queue.queue_id), not (has_members or queue.in_flight)
+        for queue in queues:
+            key, is_plain = queue.place, not (has_members or queue.in_flight)
             first = queue.head if is_plain else await self._first_held(group, queue)
-            if pulled is not None:
-                # The program chooses its queues, and may keep its offsets elsewhere.
-                is_known = self._node.query_offset(group, *key) is not None
-                if topics.is_retry(reading.topic) or not (is_known or queue.queue_id in pulled):
-                    continue
-                first = max(first, queue.fetched)
             if self._config.is_slave:
                 first = max(first, self._node.masters_offset(group, *key))
             if has_marks and first < (read := self.read_before(group, key)):
-                found.append(Part(key, first, Strength.AGAIN, group))
+                found.append(Part(key, first, Strength.AGAIN, group, way_out))
                 first = read
             if first < queue.end:
-                found.append(Part(key, first, strength, group))
+                found.append(Part(key, first, strength, group, way_out))
         return found
 
     async def _first_held(self, group: str, queue: Backlog) -> int:
@@ -131,16 +128,6 @@ class Holders:
             if popped <= queue.in_flight / _UNFINISHED_SHARE + _FINISHED_ANYWAY:
                 return queue.head
         return await self._backlogs.first_unread(group, queue)
-
-    def _pulled(self, group: str, topic: str) -> dict[int, int] | None:
-        """Return how far a group has pulled each queue; None unless all its members poll it."""
-        known = self._clients.consumer_group(group)
-        if known is None or not all(one.polls for one in known.members.values()):
-            return None
-        is_idle = all(one.is_idle for one in known.members.values())
-        is_theirs = topic in known.pulled or topic in self._backlogs.subscribed(group)
-        is_other = not (is_theirs or topics.is_retry(topic))
-        return None if is_idle or is_other else known.pulled.get(topic, {})
 
     # --- messages without a consumer group ----------------------------------------------------
 
@@ -164,7 +151,7 @@ class Holders:
                 mark_read(self._node, name)
                 continue
             else:
-                firsts = release_fetched(self._engine, self._clients.readers, name)
+                firsts = released_offsets(self._node, name)
             found += (
                 Part((name, queue_id), first, Strength.UNCLAIMED)
                 for queue_id in range(self._reader.stored_queues(topic))

@@ -1,24 +1,24 @@
 """Remembers what has been read, where the offsets would not show it later.
 
-The hidden rows say that a topic has been read, how a consumer group's last members have used a
-topic, and which messages had been read before a group began or was reset.
+The hidden rows say that a topic has been read, and which messages had been read before a consumer
+group began or was reset.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import assert_never, override
 
 from ledgermq.base import budget
-from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.base.errors import PeerError
+from ledgermq.base.tasks import Tasks, cancel_all
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.delivery.pop.popped import PoppedMessages
 from ledgermq.broker.engine import Engine
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.broker.retention.exemptions import exempt_muted_groups, topic_holds
+from ledgermq.broker.retention.exemptions import exempt_muted_groups
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.group_events import (
@@ -33,26 +33,21 @@ from ledgermq.broker.state.group_events import (
 )
 from ledgermq.broker.state.hidden_rows import (
     DELIVERED_ID,
-    LAST_USE_ID,
     READ_BEFORE_IDS,
     SUBSCRIBED_ID,
     TOPIC_READ_ID,
-    LastUse,
+    TOPIC_USE_ID,
+    TopicUse,
 )
 from ledgermq.broker.state.members import Member
 from ledgermq.broker.state.offset_keys import FlatOffsets, GroupQueue
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.names import POP_GROUP, is_broker_group, is_tool_group
+from ledgermq.remoting.names import POP_GROUP
 
-from .fetched import release_fetched
+from .former_pollers import FormerPollers
+from .topic_uses import TopicUses, is_program
 
-# A new leader takes what readers have fetched within this time for a gap.
-_INTERVAL_S = 1.0
-
-
-def is_program(group: str) -> bool:
-    """Whether a consumer group belongs neither to the brokers nor to one of our tools."""
-    return not (is_broker_group(group) or is_tool_group(group))
+_RETRY_S = 1.0
 
 
 def is_marked_read(node: BrokerNode, topic: str) -> bool:
@@ -67,76 +62,110 @@ def mark_read(node: BrokerNode, topic: str) -> None:
         node.commit_offset(POP_GROUP, topic, TOPIC_READ_ID, 1)
 
 
+def released_offsets(node: BrokerNode, topic: str) -> dict[int, int]:
+    """Return, by queue id, up to where 0.10.0 has released a topic that no group had read."""
+    rows = node.query_rows(POP_GROUP, topic).items()
+    return {READ_BEFORE_IDS.index(row): offset for row, offset in rows if row in READ_BEFORE_IDS}
+
+
 class ReadMarks(LeaderTask):
-    """Writes the rows at a leader or a master."""
+    """Writes the rows at a leader or a master; a follower's `forward` sends rows to its leader.
+
+    Attributes:
+        uses: stores a group's use of a topic, after the marks of its beginning there.
+    """
 
     def __init__(
         self,
-        config: BrokerConfig,
         engine: Engine,
         clients: ClientTable[Connection],
         popped: PoppedMessages,
         backlogs: Backlogs,
+        forward: Callable[[str, str, Mapping[int, int]], None] | None,
     ) -> None:
         super().__init__()
-        self._config = config
-        self._engine = engine
         self._node, self._reader = engine.node, engine.reader
         self._clients = clients
         self._popped = popped
         self._backlogs = backlogs
+        self._forward = forward
         self._on_next_get = engine.stats.on_next_get
+        self.uses = TopicUses(engine, clients)
+        self._pollers = FormerPollers(engine)
+        # The consumer groups and topics whose use is being stored, and the tasks that do it.
+        self._beginning, self._begins = set[tuple[str, str]](), Tasks()
 
     @override
     async def _run(self) -> None:
-        has_exempted = False
         while True:
             with suppress(PeerError):
-                if not has_exempted:
-                    await exempt_muted_groups(self._node)
-                    has_exempted = True
-            await asyncio.sleep(_INTERVAL_S)
-            for topic in self._clients.readers.topics():
-                with suppress(LedgerMQError):  # surveys report parcels that cannot be read
-                    await self._store_fetched(topic)
-                await budget.pause()
+                return await exempt_muted_groups(self._node)
+            await asyncio.sleep(_RETRY_S)
 
-    async def _store_fetched(self, name: str) -> None:
-        """Store the readers' progress now, because no survey runs while the disk has room."""
-        node, topic = self._node, self._node.metadata.topics.get(name)
-        if topic is None or topic.is_lite or topics.is_retry(name) or topics.is_dlq(name):
-            return
-        groups = list(filter(is_program, node.groups_with_rows(name)))
-        if not await self._is_read(name, groups) and topic_holds(topic, self._config):
-            await self._engine.parcels.catalog.scan()
-            release_fetched(self._engine, self._clients.readers, name)
+    @override
+    async def close(self) -> None:
+        await cancel_all(*self._begins)
+        await super().close()
 
     def apply(self, event: GroupEvent) -> None:
         """The rows end with the offsets among which they are stored."""
         match event:
             case MemberJoined(group, member):
-                self._store_use(group, member)
                 for name in (name for name in member.topics if self._lacks_delivery(group, name)):
                     soon = asyncio.get_running_loop().call_soon  # not within a write of the log
                     store = partial(soon, self._store_delivery, group, name)
                     self._on_next_get[f"{name}@{group}"] = store
+            case TopicChanged(topic, is_new):
+                for group in self._clients.groups_of_topic(topic) if is_new else ():
+                    self.note_use(group, topic, {})
             case LeadershipChanged(ready):
-                self._clients.readers.expect()
+                self._pollers.unpulled.clear()
                 self.lead(ready)
-            case TopicDeleted(topic):
-                self._clients.readers.forget(topic)
-            case MemberLeft() | OffsetsReset() | GroupDeleted() | TopicChanged():
+            case GroupDeleted(name) | TopicDeleted(name):
+                for place in [place for place in self._pollers.unpulled if name in place]:
+                    del self._pollers.unpulled[place]
+            case MemberLeft() | OffsetsReset():
                 pass
             case _:
                 assert_never(event)
 
+    def awaits_use(self, group: str, topic: str) -> bool:
+        """Whether a pull or a pop must call `note_use`."""
+        return self.uses.is_missing(group, topic) or (group, topic) in self._pollers.unpulled
+
+    def note_use(self, group: str, topic: str, pulled: Mapping[int, int]) -> None:
+        """Store that a group uses a topic; `pulled` has the offsets of its pulls, by queue id."""
+        if not self._node.ready:
+            # A member that subscribes to the topic tells the leader itself.
+            if self._forward and not self._clients.subscription(group, topic):
+                self._forward(group, topic, {TOPIC_USE_ID: int(TopicUse.USES)})
+            return
+        self._pollers.pulled(group, topic, pulled)
+        if not self._is_new(group, topic):
+            self.uses.store(group, topic)
+        elif (group, topic) not in self._beginning:
+            self._beginning.add((group, topic))
+            self._begins.start(self._begin_use(group, topic))
+
+    async def _begin_use(self, group: str, topic: str) -> None:
+        try:
+            await self.before_start(group, topic)
+            self.uses.store(group, topic)
+        finally:
+            self._beginning.discard((group, topic))
+
     async def before_join(self, group: str, member: Member) -> None:
-        """Store what others have read of each topic that is new to a member's group."""
+        """Store a member's topics, and what others have read of those that are new to its group."""
+        if member.broadcasts:
+            self.uses.end_for_broadcasters(group)
         for name in member.topics:
             await self.before_start(group, name, broadcasts=member.broadcasts)
+            awaits_pull = member.polls and self._pollers.is_marked(group, name)
+            if not (member.broadcasts or awaits_pull):
+                self.uses.store(group, name)
 
     async def before_start(self, group: str, name: str, *, broadcasts: bool = False) -> None:
-        """Do the same for one topic."""
+        """Store what others have read of a topic, if it is new to a group."""
         node, topic = self._node, self._node.metadata.topics.get(name)
         if topic is None or topic.is_lite or topics.is_retry(name):
             return
@@ -145,25 +174,25 @@ class ReadMarks(LeaderTask):
         if broadcasts:
             mark_read(node, name)
         elif group in node.metadata.groups and self._is_new(group, name):
-            await self._begin(group, name, self._reader.stored_queues(topic))
+            read = await self._read_by_others(group, name, self._reader.stored_queues(topic))
+            for queue_id, offset in read.items():
+                self._store_read(GroupQueue(group, name, queue_id), offset)
 
     def _is_new(self, group: str, topic: str) -> bool:
         node = self._node
         has_begun = node.query_rows(group, topic) or node.stale_offsets.has_mark(group, topic)
         return not has_begun and self._reader.message_count(topic) > 0
 
-    async def _begin(self, group: str, topic: str, queue_count: int) -> None:
+    async def _read_by_others(self, group: str, topic: str, queue_count: int) -> dict[int, int]:
         node, read = self._node, dict[int, int]()
         others = [name for name in node.groups_with_rows(topic) if is_program(name)]
         if not await self._is_read(topic, others):
-            return
+            return released_offsets(node, topic)
         for other in (name for name in others if name != group):
             for queue_id, offset in node.query_offsets(other, topic).items():
                 read[queue_id] = max(offset, read.get(queue_id, 0))
-        # Without any offset, broadcasters or a deleted group have read it.
-        read = read or {n: self._reader.max_offset(topic, n) for n in range(queue_count)}
-        for queue_id, offset in read.items():
-            self._store_read(GroupQueue(group, topic, queue_id), offset)
+        # Without any offset, broadcasters or a deleted group have read it, or an operator says so.
+        return read or {n: self._reader.max_offset(topic, n) for n in range(queue_count)}
 
     async def _is_read(self, topic: str, groups: Iterable[str]) -> bool:
         """Whether a topic is marked as read; mark it if one of these groups has read it."""
@@ -215,15 +244,3 @@ class ReadMarks(LeaderTask):
         if self._lacks_delivery(group, topic):
             self._node.commit_offset(group, topic, DELIVERED_ID, 1)
             self._node.flush_offsets_of(group)
-
-    def _store_use(self, group: str, member: Member) -> None:
-        """A member that only peeks, assigns itself its queues or has paused shows nothing."""
-        node, known = self._node, self._clients.consumer_group(group)
-        if not (node.ready and known) or member.is_idle or all(map(topics.is_retry, member.topics)):
-            return
-        pulls = LastUse.POLLS if all(m.polls for m in known.members.values()) else LastUse.READS
-        for topic in (name for name in node.topics_with_rows(group) if not topics.is_retry(name)):
-            use = pulls if self._clients.has_pullers(group, topic) else LastUse.LEFT
-            use = LastUse.READS if topic in known.poppers else use
-            if use != (node.query_offset(group, topic, LAST_USE_ID) or LastUse.READS):
-                node.commit_offset(group, topic, LAST_USE_ID, int(use))

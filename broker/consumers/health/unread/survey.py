@@ -30,6 +30,8 @@ from ledgermq.broker.retention.room.holds import (
     Strength,
     Unread,
     Waiting,
+    WayOut,
+    advice_text,
     held_bytes,
     held_text,
 )
@@ -150,18 +152,19 @@ class HoldSurvey:
 
     async def _add_up(self, by_queue: dict[QueueKey, list[Part]], scope: Scope) -> Unread:
         spans = defaultdict[tuple[str, Strength], list[tuple[_Span, _Span]]](list)
-        lags = defaultdict[tuple[str, Strength], dict[str, int]](dict)
+        lags = defaultdict[tuple[str, Strength], Counter[str]](Counter)
+        ways_out = defaultdict[tuple[str, Strength], dict[str, WayOut]](dict)
         sizes, firsts, helpers = Counter[str](), dict[QueueKey, int](), set[str]()
         growth = 0
         for number, (key, parts) in enumerate(by_queue.items()):
             if not number % _QUEUES_AT_ONCE:
                 await budget.pause()
             topic, end, lowest = key[0], self._reader.max_offset(*key), dict[Strength, int]()
-            for _, first, strength, group in parts:
+            for _, first, strength, group, way_out in parts:
                 lowest[strength] = min(first, lowest.get(strength, first))
-                if group:
-                    by_group = lags[topic, strength]
-                    by_group[group] = by_group.get(group, 0) + end - first
+                if way_out:
+                    lags[topic, strength][group] += end - first
+                    ways_out[topic, strength][group] = way_out
             young, longest = await self._first_young(key, scope), _Span()
             # Holders with equal offsets must get equal numbers, although sends go on meanwhile.
             measured: dict[int, _Span] = {}
@@ -187,6 +190,7 @@ class HoldSurvey:
                 young_pos=min(firm.pos for _, firm in some),
                 number=sum(whole.number for whole, _ in some),
                 groups=lags[name],
+                ways_out=ways_out[name],
             )
             for name, some in spans.items()
         )
@@ -249,18 +253,20 @@ class HoldSurvey:
 
     def causes(self, group: str) -> list[Cause]:
         """Return a cause for each topic in which a group's hold refuses sends, or will soon."""
-        gauge = self._engine.gauge
-        return [
-            Cause(
-                topic=hold.topic,
-                detail=f"it holds {held_text(gauge.unread, hold, hold.groups[group])} on"
-                f" {self._config.broker_name}, whose leader's disk is {gauge.use.ratio:.0%} full"
-                + "; sends are refused"
-                * (hold.topic in gauge.closed),
-            )
-            for hold in gauge.action.warnings
-            if _is_named(hold, group)
-        ]
+        gauge, found = self._engine.gauge, []
+        for hold in (one for one in gauge.action.warnings if _is_named(one, group)):
+            way_out, held = hold.ways_out[group], held_text(gauge.unread, hold, hold.groups[group])
+            detail = f"it holds {held} on {self._config.broker_name}, whose leader's disk is"
+            detail += f" {gauge.use.ratio:.0%} full"
+            detail += "; sends are refused" * (hold.topic in gauge.closed)
+            cause = Cause(topic=hold.topic, detail=detail)
+            if way_out.key is not None:  # only a user who may read the topic gets this field
+                cause.stuck_keys = [way_out.key]
+            elif way_out.reason:
+                cause.detail += f"; {way_out.reason}"
+                cause.repair = advice_text(way_out.remedy, [way_out.command])
+            found.append(cause)
+        return found
 
     def samples(self) -> list[Sample]:
         """Return the bytes of those holds, for Prometheus."""

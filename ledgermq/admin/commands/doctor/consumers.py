@@ -9,12 +9,14 @@ from ledgermq.remoting.bodies.health import Kind, State
 
 from .finding import Finding
 
-# A command at the end of a repair, which lacks only the name server.
-_COMMAND = re.compile(r"mqadmin (?!help)((?:(?!mqadmin ).)*)$")
+# The commands at the end of a repair, which lack only the name server.
+_COMMAND = re.compile(r"mqadmin (?!help)((?:(?!mqadmin ).)*)(?= && mqadmin |$)")
+# The notes that end with their repair.
+_ADVISED = Kind.UNREAD_NAMES, Kind.DROPPED_TOPIC, Kind.REMOVED_WHILE_IDLE
 
 
 def completed(repair: str, command: Callable[[str], str]) -> str:
-    """Return a repair whose last command can be typed."""
+    """Return a repair whose last commands can be typed."""
     return _COMMAND.sub(lambda words: command(words[1]), repair)
 
 
@@ -57,4 +59,4 @@ def notes(groups: Mapping[str, GroupHealth]) -> Iterator[str]:
         for found in health.findings:
             if not is_problem(health.state, found.kind):
                 note = f"The {found.problem.removeprefix('the ')}: {found.evidence}."
-                yield f"{note} {found.repair}" if found.kind == Kind.UNREAD_NAMES else note
+                yield f"{note} {found.repair}" if found.kind in _ADVISED else note
