@@ -77,16 +77,13 @@ class Draining(Hooks):
         return f"The handler's last exception was {summary(self._last_error)}"
 
     async def _lag(self, admin: Admin) -> int:
-        consumer = self._consumer
-        if isinstance(consumer, Consumer):  # it would commit only every 5 s
-            await consumer._member.commit_all(consumer._timeout_ms)
+        consumer, group = self._consumer, self._consumer.group
+        if isinstance(consumer, Consumer):
+            await consumer._member.commit_all(consumer._timeout_ms)  # or only every 5 s
+            names = [*consumer._member.subscriptions]
+        else:
+            names = [*consumer._pops._subscriptions]
         # The group's lag includes the topics that this consumer does not read.
-        group = consumer.group
-        names = (
-            consumer._member.subscriptions
-            if isinstance(consumer, Consumer)
-            else consumer._pops._subscriptions
-        )
         own = {*names, RETRY_PREFIX + group, *(f"{RETRY_PREFIX}{group}_{name}" for name in names)}
         queues = [one for one in await admin.lag(group) if one.queue.topic in own]
         lag = sum(queue.lag for queue in queues)

@@ -13,9 +13,9 @@ from ledgermq.client.admin import previews
 
 @subcommand(
     "leaveTopic",
-    help_text="Remove a topic from a consumer group, until the group subscribes, pulls or pops there"
-    " again. Its unread messages there are then no lag, and retention may remove them like read"
-    " ones. Its offsets stay.",
+    help_text="Remove a topic from a consumer group, until the group subscribes, pulls or pops"
+    " there again. Its unread messages there are then no lag, and retention may remove them like"
+    " read ones. Its offsets stay.",
     examples="mqadmin leaveTopic -n 127.0.0.1:9876 -g stock -t Orders",
     modifies=True,
     question="Let the consumer group {group} give up the topic {topic}?",
