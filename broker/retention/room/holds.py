@@ -49,12 +49,14 @@ class WayOut(NamedTuple):
         reason: why the hold lasts; "" for a worker that is only stopped or slow.
         remedy: what ends the hold without a loss.
         key: the stuck key, if there is one.
+        commits: the command moves the group's offsets, so the topic then counts as read.
     """
 
     command: str
     reason: str = ""
     remedy: str = "Let its consumers work"
     key: str | None = None
+    commits: bool = False
 
 
 class Hold(NamedTuple):
@@ -204,7 +206,7 @@ def holders_text(unread: Unread, topic: str, cluster: str) -> str:
     # A group that keeps up needs no command.
     named = {first: hold} | {g: h for n, h, g in rest if n > most / 4 or g in unread.helpers}
     ways = {g: h.ways_out[g] if g else _unclaimed(topic, cluster) for g, h in named.items()}
-    if first and not ways[first].reason:  # a skip is a commit, so the topic then counts as read
+    if ways[first].commits:
         ways.pop("", None)
     held, (way, *others) = held_text(unread, hold, most), ways.values()
     cause = f"consumer group {first} holds {held}" if first else f"{held} {way.reason}"

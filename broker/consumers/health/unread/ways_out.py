@@ -50,7 +50,7 @@ class WaysOut:
         """
         way_out = None if is_kept else self._without_commits(group, reading, queues)
         skip = shlex.join(["skipAccumulatedMessage", "-g", group, "-t", reading.topic])
-        return way_out or self._behind_stuck_key(group, queues) or WayOut(skip)
+        return way_out or self._behind_stuck_key(group, queues) or WayOut(skip, commits=True)
 
     def _without_commits(
         self, group: str, reading: Reading, queues: Sequence[Backlog]
@@ -90,4 +90,4 @@ class WaysOut:
         else:
             word, name = shell_word(key), f"the stuck key {shell_word(key)}"
         reason = f"that number includes the finished messages behind {name}"
-        return WayOut(f"{skip} {word}", reason, "Repair that key's handler", key)
+        return WayOut(f"{skip} {word}", reason, "Repair that key's handler", key, commits=True)

@@ -73,7 +73,7 @@ async def test_a_classic_poller_holds_what_others_had_not_read_at_its_start(site
     assert await holders(site) == {"spark": 3}
 
 
-@pytest.mark.parametrize("site", [SETTINGS], indirect=True)
+@pytest.mark.parametrize("site", [SETTINGS | {"nodes": 3}], indirect=True)
 async def test_a_pull_at_a_follower_holds(site: Site) -> None:
     leader = await backlog(site, "mail")
     await commit(site, "mail", 7)
@@ -145,7 +145,7 @@ async def test_a_dropped_topic_is_held_and_shown_until_the_group_leaves_it(site:
         assert await left_after_removal(site) == 6
         command = note.repair.rpartition("mqadmin ")[2]
         assert f"mqadmin {command}" in (await mqadmin("doctor", "-n", site.where)).out
-        assert "loses 6" in (await mqadmin(*command.split(), "-n", site.where)).err
+        assert "6 unfinished messages" in (await mqadmin(*command.split(), "-n", site.where)).err
         assert not (await site.admin.health("mail")).findings
         await site.all_show("mail", 0)
     await restart(site)

@@ -11,7 +11,7 @@ from ledgermq.broker.log.room import Append
 from ledgermq.broker.retention.room.admission import Demands
 from ledgermq.broker.retention.room.disks import Measured, divide
 from ledgermq.broker.retention.room.gauge import DiskGauge, read_disks
-from ledgermq.broker.retention.room.holds import Hold, Strength, Unread
+from ledgermq.broker.retention.room.holds import Hold, Strength, Unread, WayOut
 from ledgermq.broker.retention.room.limits import DiskLimits, DiskUse, report_of
 from ledgermq.broker.retention.room.policy import Action
 from ledgermq.local.cluster.confs import ENOUGH_FREE_BYTES
@@ -19,6 +19,11 @@ from tests.support.disks import disk_at
 
 GIB = 1 << 30
 LOCAL = {"disk_space_enough_free_bytes": ENOUGH_FREE_BYTES}
+
+
+def backlog(topic: str, **lags: int) -> Hold:
+    ways_out = {group: WayOut(f"skip {group} {topic}") for group in lags}
+    return Hold(topic, Strength.BACKLOG, 0, 0, max(lags.values()), lags, ways_out)
 
 
 def gauge_of(read, log_gib=0, **keys):
@@ -149,7 +154,7 @@ def test_the_groups_that_hold_the_oldest_file_get_the_last_room():
 )
 def test_retries_leave_the_working_room(free_gib, may_stall, is_taken):
     gauge = gauge_of(lambda: [disk(12, free_gib)])
-    hold = Hold("Orders", Strength.BACKLOG, 0, 0, 1, {"mail": 1})
+    hold = backlog("Orders", mail=1)
     action = Action(carries=True, blocking=[hold], demands=Demands(GIB, 0, True))
     gauge.follow(action, Unread([hold], helpers={"mail"}))
     assert (gauge.retry_refusal("mail", size=1 << 20, may_stall=may_stall) is None) == is_taken
@@ -192,20 +197,19 @@ def test_a_leader_learns_that_only_its_disk_lacks_the_working_room(own_gib, othe
 @pytest.mark.parametrize(("own_gib", "is_taken"), [(0.9, True), (1.5, False)])
 def test_retries_leave_the_last_disk_that_has_the_working_room(own_gib, is_taken):
     """The other files of the majority may go again."""
-    gauge, hold = group_gauge(own_gib, 0.5), Hold("Orders", Strength.BACKLOG, 0, 0, 1, {"mail": 1})
+    gauge, hold = group_gauge(own_gib, 0.5), backlog("Orders", mail=1)
     action = Action(carries=True, blocking=[hold], demands=Demands(GIB, 0, True))
     gauge.follow(action, Unread([hold], helpers={"mail"}))
     assert (gauge.retry_refusal("mail", size=1 << 20) is None) == is_taken
 
 
-def test_a_refusal_names_the_retries_of_two_groups_and_ends_with_one_command():
-    sizes, both = {"Orders": GIB, "%RETRY%mail": 30 * GIB}, {"mail": 5, "audit": 5}
-    holds = [Hold("Orders", Strength.BACKLOG, 0, 0, 5, both)]
-    holds.append(Hold("%RETRY%mail", Strength.BACKLOG, 0, 0, 150, {"mail": 150}))
+def test_a_refusal_names_the_retries_of_two_groups_and_ends_with_their_commands():
+    sizes = {"Orders": GIB, "%RETRY%mail": 30 * GIB}
+    holds = [backlog("Orders", mail=5, audit=5), backlog("%RETRY%mail", mail=150)]
     gauge = gauge_of(lambda: [disk(100, 30)])
     gauge.follow(Action(closed=frozenset(sizes)), Unread(holds, sizes))
     assert "150 unread messages of %RETRY%mail" in (refusal := gauge.topic_refusal("Orders"))
-    assert refusal.endswith("-t Orders -a +hold.unread=false")
+    assert refusal.endswith("mqadmin skip mail Orders && mqadmin skip audit Orders")
 
 
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
