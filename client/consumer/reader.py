@@ -120,7 +120,8 @@ class QueueReads(ABC):
 class Reader(QueueReads):
     """Reads queues without a consumer group: brokers store no offsets for it.
 
-    An account needs SUB for the topic, and for the group TOOLS_CONSUMER.
+    An account needs SUB for the topic, and for the group TOOLS_CONSUMER. What it reads stays
+    unread for retention; if no consumer group reads the topic, see `Admin.mark_topic_read`.
 
     Example:
         async with Reader() as reader:
