@@ -263,9 +263,12 @@ class Coordinator(BrokerService):
         async with self.popped.overruled(lambda queue: queue.topic in names or queue in shared):
             leases = set(self.popped.leases_of(lambda queue: queue.topic in names))
             deletion = Deletion(self.node.records.store_ms(), self.engine.end_pos)
+            has_left = self.backlogs.has_left
             for name in names:
                 # A stopped group may have only a moment, or offsets that are not in the log yet.
-                known_here = map(Holder, self.node.groups_with_rows(name))
+                known_here = [
+                    Holder(g) for g in self.node.groups_with_rows(name) if not has_left(g, name)
+                ]
                 holders = dict.fromkeys([*self.clients.holders(name), *known_here])
                 await self.node.delete_topic(name, list(holders))
             # Pops were served meanwhile, and a send may have created the topic again.

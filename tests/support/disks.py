@@ -293,7 +293,9 @@ class FaultyDisk(OsDisk):
 
     def _is_in_place(self, fd: int, offset: int, size: int) -> bool:
         return self.opened[fd].name in _IN_PLACE or (
-            self.rewrites and os.lseek(fd, offset, os.SEEK_HOLE) >= offset + size
+            self.rewrites
+            and offset < os.fstat(fd).st_size
+            and os.lseek(fd, offset, os.SEEK_HOLE) >= offset + size
         )
 
     def _bad_place(self, fd: int, offset: int, size: int) -> int | None:

@@ -130,7 +130,7 @@ class ReadMarks(LeaderTask):
                 assert_never(event)
 
     def awaits_use(self, group: str, topic: str) -> bool:
-        """Whether a pull or a pop must call `note_use`."""
+        """Whether a pull must call `note_use`."""
         return self.uses.is_missing(group, topic) or (group, topic) in self._pollers.unpulled
 
     def note_use(self, group: str, topic: str, pulled: Mapping[int, int]) -> None:

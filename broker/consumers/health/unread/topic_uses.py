@@ -44,7 +44,6 @@ class TopicUses:
         node = self._node
         if node.ready and group in node.metadata.groups and self.is_missing(group, topic):
             node.commit_offset(group, topic, TOPIC_USE_ID, int(TopicUse.USES))
-            node.flush_offsets_of(group)
 
     def end_for_broadcasters(self, group: str) -> None:
         """End the uses of a group whose members all broadcast, because they commit nothing."""

@@ -83,7 +83,7 @@ async def test_its_start_outlasts_a_stop_before_the_first_read_and_a_failover(de
     ("opened", "start", "skips"),
     [
         (SimpleConsumer, "latest", True),
-        (PullConsumer, None, True),
+        (PullConsumer, None, False),
         pytest.param(PullConsumer, "latest", True, marks=thorough),
         pytest.param(SimpleConsumer, "earliest", False, marks=thorough),
     ],

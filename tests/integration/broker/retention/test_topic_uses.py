@@ -149,6 +149,7 @@ async def test_a_dropped_topic_is_held_and_shown_until_the_group_leaves_it(site:
         assert not (await site.admin.health("mail")).findings
         await site.all_show("mail", 0)
     await restart(site)
+    await (await site.brokers.leader()).registrar.announce("Orders")
     assert await site.admin.lag("mail", "Orders") == []
     assert await groups_of(site.admin._session, "Orders") == []
     assert await left_after_removal(site) == 0

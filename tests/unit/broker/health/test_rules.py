@@ -504,7 +504,7 @@ def test_state(report: GroupReport, state: State, left_s: int, kinds: list[Kind]
     assert [cause.kind for cause in report.causes] == kinds
 
 
-def test_a_leader_without_members_counts_only_for_subscribed_topics() -> None:
+def test_a_leader_without_members_stalls_only_in_subscribed_topics() -> None:
     here = GroupReport(state=State.KEEPING_UP, members=1, topics=["T"])
 
     def there(topic: str) -> GroupReport:
@@ -512,7 +512,8 @@ def test_a_leader_without_members_counts_only_for_subscribed_topics() -> None:
         return GroupReport(state=State.WITHOUT_MEMBERS, lag=9, causes=[cause])
 
     found = combined([here, there("Former")])
-    assert (found.state, found.lag, found.causes) == (State.KEEPING_UP, 9, [])
+    assert (found.state, found.lag) == (State.KEEPING_UP, 9)
+    assert [(cause.kind, cause.topic) for cause in found.causes] == [(Kind.DROPPED_TOPIC, "Former")]
     found = combined([here, there("T")])
     assert (found.state, found.lag, found.causes[0].kind) == (State.STUCK, 9, Kind.UNREAD_QUEUE)
     for limit_ms, state in (0, State.UNKNOWN), (90_000, State.KEEPING_UP):

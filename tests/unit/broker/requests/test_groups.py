@@ -7,6 +7,7 @@ import pytest
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.requests.admin import consumer_groups as groups
 from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.hidden_rows import TOPIC_USE_ID, TopicUse
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
@@ -205,7 +206,9 @@ async def test_consume_stats(bench: GroupBench) -> None:
     assert list((await stats(bench, topic="T")).items()) == [t0, t1]
     assert list((await stats(bench, topicList="U;;gone")).items()) == [u0]
     bench.join("U")
-    assert list((await stats(bench)).items()) == [u0], "T is no longer subscribed"
+    assert list((await stats(bench)).items()) == [t0, t1, u0], "it still holds T"
+    bench.node.commit_offset("g", "T", TOPIC_USE_ID, int(TopicUse.LEFT))
+    assert list((await stats(bench)).items()) == [u0]
 
 
 async def test_consume_stats_show_pulled_messages_as_in_flight(bench: GroupBench) -> None:
