@@ -112,7 +112,7 @@ class Coordinator(BrokerService):
         forward = writer.commit_offsets if config.in_group or config.is_slave else None
         self.skips = SkipReports(engine, clients, forward)
         self.filters = FilterConflicts(engine, clients, pops.wake_group, self.skips)
-        self.backlogs = Backlogs(node, reader, clients, popped)
+        self.backlogs = Backlogs(node, reader, clients, popped, self.lite.holds)
         obstacles = Obstacles(
             config, engine, access, self.locks, self.layouts, self.modes, self.filters
         )

@@ -38,6 +38,7 @@ from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.parts.claims import ClaimsDelete
 from ledgermq.remoting.message import decode_properties
 
+from .name_holds import NameHolds
 from .name_parking import NameParking
 from .waiting_pops import ANY_QUEUE, WaitingPops
 
@@ -61,6 +62,7 @@ class LiteGroups(LeaderTask):
         super().__init__()
         self.subscribers = Subscribers()
         self.parking = NameParking(node, reader, delivery, layouts, self.is_wanted)
+        self.holds = NameHolds(node, reader, delivery.popped, lambda: self.subscribers)
         self._node = node
         self._metadata = node.metadata
         self._reader = reader
@@ -146,11 +148,13 @@ class LiteGroups(LeaderTask):
         if ready:
             self.subscribers.awaited = self._metadata.claims.copy()
         self.parking.lead(ready)
+        self.holds.lead(ready)
         super().lead(ready)
 
     @override
     async def close(self) -> None:
         await self.parking.close()
+        await self.holds.close()
         await super().close()
 
     @override

@@ -11,6 +11,7 @@ from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs, Reading
 from ledgermq.broker.consumers.health.facts import Backlog
+from ledgermq.broker.consumers.name_holds import holds_all_names
 from ledgermq.broker.engine import Engine
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.retention.exemptions import group_holds, topic_holds
@@ -106,9 +107,10 @@ class Holders:
         rows = self._node.query_rows(group, reading.topic)
         has_marks = not is_kept and max(rows, default=0) >= READ_BEFORE_IDS.start
         for queue in await self._backlogs.of_topic(group, reading):
-            if queue.head == queue.end:
+            has_begun = queue.in_flight or queue.passed  # lite names may wait before the head
+            if queue.head == queue.end and not has_begun:
                 continue
-            key, is_plain = (reading.topic, queue.queue_id), not (has_members or queue.in_flight)
+            key, is_plain = (reading.topic, queue.queue_id), not (has_members or has_begun)
             first = queue.head if is_plain else await self._first_held(group, queue)
             if pulled is not None:
                 # The program chooses its queues, and may keep its offsets elsewhere.
@@ -174,7 +176,8 @@ class Holders:
 
     def _may_be_unclaimed(self, topic: TopicConfig) -> bool:
         name = topic.topic_name
-        if topics.is_retry(name) or topic.is_lite or not self._reader.message_count(name):
+        is_exempt = topics.is_retry(name) or (topic.is_lite and not holds_all_names(topic))
+        if is_exempt or not self._reader.message_count(name):
             return False
         is_open = _has_letters(name) or not is_marked_read(self._node, name)
         return is_open and topic_holds(topic, self._config)

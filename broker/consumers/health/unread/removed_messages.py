@@ -79,6 +79,8 @@ class RemovedMessages:
             # The log omits a warning that repeats an earlier one, so each names its position.
             text = "retention removes %d messages of %s that nobody has read, before byte %d"
             log.warning(text, number, topic, pos)
+        for known_topic in list(engine.metadata.topics.values()):
+            await self._backlogs.names.report(known_topic, count, f"before byte {pos}")
         self._counted_pos = pos
 
     async def before_expiry(self, topic: str, first_offsets: Mapping[int, int]) -> None:
@@ -92,6 +94,8 @@ class RemovedMessages:
         groups += metadata.stale_marks.topics.get(topic, ())
         await self._backlogs.prepare()
         await self._record(dict.fromkeys(groups), topic, count)
+        if known := metadata.topics.get(topic):
+            await self._backlogs.names.report(known, count, f"before offsets {dict(first_offsets)}")
 
     async def _record(self, groups: Iterable[str], topic: str | None, count: _Count) -> None:
         for group in groups:
