@@ -12,6 +12,7 @@ from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs, Reading
 from ledgermq.broker.consumers.health.facts import Backlog
+from ledgermq.broker.consumers.name_holds import holds_all_names
 from ledgermq.broker.delivery.pop.keys.leases import KeyLeases
 from ledgermq.broker.engine import Engine
 from ledgermq.broker.queues.queue_batches import QueueKey
@@ -103,7 +104,9 @@ class Holders:
         is_kept = strength is Strength.KEPT
         if strength is None or (not is_kept and await self._is_released(group, reading.topic)):
             return []
-        queues = [q for q in await self._backlogs.of_topic(group, reading) if q.head < q.end]
+        # Lite names without a subscriber wait before the head.
+        backlogs = await self._backlogs.of_topic(group, reading)
+        queues = [q for q in backlogs if q.head < q.end or q.in_flight or q.passed]
         if not queues:
             return []
         way_out = self._ways_out.choose(group, reading, queues, is_kept=is_kept)
@@ -111,7 +114,7 @@ class Holders:
         rows = self._node.query_rows(group, reading.topic)
         has_marks = not is_kept and max(rows, default=0) >= READ_BEFORE_IDS.start
         for queue in queues:
-            key, is_plain = queue.place, not (has_members or queue.in_flight)
+            key, is_plain = queue.place, not (has_members or queue.in_flight or queue.passed)
             first = queue.head if is_plain else await self._first_held(group, queue)
             if self._config.is_slave:
                 first = max(first, self._node.masters_offset(group, *key))
@@ -161,7 +164,8 @@ class Holders:
 
     def _may_be_unclaimed(self, topic: TopicConfig) -> bool:
         name = topic.topic_name
-        if topics.is_retry(name) or topic.is_lite or not self._reader.message_count(name):
+        is_exempt = topics.is_retry(name) or (topic.is_lite and not holds_all_names(topic))
+        if is_exempt or not self._reader.message_count(name):
             return False
         is_open = _has_letters(name) or not is_marked_read(self._node, name)
         return is_open and topic_holds(topic, self._config)
