@@ -67,7 +67,7 @@ def python_package(requirement: str, *, with_dependencies: bool = False) -> Path
     Raises:
         ClientMissingError: pip could not fetch it.
     """
-    folder = jvm.cache_folder() / requirement
+    folder = jvm.cache_folder() / f"{requirement}-{sys.implementation.cache_tag}"
     with jvm.locked(folder):
         if not folder.exists():
             part = folder.with_name(f"{folder.name}.part")
