@@ -223,6 +223,8 @@ make_venv() {
             "Set LEDGERMQ_VENV to a new folder, or add pip: $python -m ensurepip"
     fi
     find_python || fail_no_python
+    # venv looks for the standard library beside a link, such as uv's ~/.local/bin/python3.14.
+    base_python=$(readlink -f -- "$(command -v "$base_python")")
     warn "Creating the virtual environment $venv with $base_python ..."
     { "$base_python" -I -m venv --clear --without-pip "$venv" && add_pip; } || fail "$EXIT_NO_PYTHON" \
         "Could not create $venv: see above. If the folder is not writable, set LEDGERMQ_VENV."

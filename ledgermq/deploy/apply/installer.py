@@ -160,7 +160,8 @@ def install(name: str, arguments: list[str]) -> Installation:
     try:
         package = f"python3.{sys.version_info.minor}-venv"
         _run(
-            [sys.executable, "-m", "venv", str(folder)],
+            # venv looks for the standard library beside a link, such as the one that uv creates.
+            [os.path.realpath(sys.executable), "-m", "venv", str(folder)],
             f"It needs Python's venv; on Debian and Ubuntu: apt-get install {package}",
         )
         _run(

@@ -74,6 +74,13 @@ def test_finds_a_python_that_only_uv_knows(
     assert taken() == f"took {with_lz4}\n"
 
 
+def test_creates_the_environment_with_the_target_of_a_link(tools: Path, tmp_path: Path) -> None:
+    real = sh.program(tmp_path / "cpython" / "bin" / "python3.14", 'echo "$0 $2 $3"')
+    (tools / "python3.14").symlink_to(real)
+    result = sh.call("add_pip() { :; }; make_venv", PATH=tools, LEDGERMQ_VENV=tmp_path / "venv")
+    assert result.stdout == f"{real.resolve()} -m venv\n"
+
+
 def test_prefers_the_python_of_the_environment_variable(tools: Path, tmp_path: Path) -> None:
     sh.program(tools / "python3", USABLE)
     mine = sh.program(tmp_path / "my pythons" / "python3.14", USABLE)
