@@ -109,7 +109,7 @@ class Holders:
         queues = [q for q in backlogs if q.head < q.end or q.in_flight or q.passed]
         if not queues:
             return []
-        way_out = self._ways_out.choose(group, reading, queues, is_kept=is_kept)
+        way_out = await self._ways_out.choose(group, reading, queues, is_kept=is_kept)
         has_members = self._clients.consumer_group(group) is not None
         rows = self._node.query_rows(group, reading.topic)
         has_marks = not is_kept and max(rows, default=0) >= READ_BEFORE_IDS.start

@@ -138,11 +138,11 @@ class ReadMarks(LeaderTask):
         if not self._node.ready:
             # A member that subscribes to the topic tells the leader itself.
             if self._forward and not self._clients.subscription(group, topic):
-                self._forward(group, topic, {TOPIC_USE_ID: int(TopicUse.USES)})
+                self._forward(group, topic, {TOPIC_USE_ID: int(TopicUse.POLLERS)})
             return
         self._pollers.pulled(group, topic, pulled)
         if not self._is_new(group, topic):
-            self.uses.store(group, topic)
+            self._store_pull(group, topic)
         elif (group, topic) not in self._beginning:
             self._beginning.add((group, topic))
             self._begins.start(self._begin_use(group, topic))
@@ -150,9 +150,13 @@ class ReadMarks(LeaderTask):
     async def _begin_use(self, group: str, topic: str) -> None:
         try:
             await self.before_start(group, topic)
-            self.uses.store(group, topic)
+            self._store_pull(group, topic)
         finally:
             self._beginning.discard((group, topic))
+
+    def _store_pull(self, group: str, topic: str) -> None:
+        has_workers = not all(member.polls for member in self._clients.members(group))
+        self.uses.store(group, topic, TopicUse.WORKERS if has_workers else TopicUse.POLLERS)
 
     async def before_join(self, group: str, member: Member) -> None:
         """Store a member's topics, and what others have read of those that are new to its group."""
@@ -162,7 +166,7 @@ class ReadMarks(LeaderTask):
             await self.before_start(group, name, broadcasts=member.broadcasts)
             awaits_pull = member.polls and self._pollers.is_marked(group, name)
             if not (member.broadcasts or awaits_pull):
-                self.uses.store(group, name)
+                self.uses.store(group, name, TopicUse.POLLERS if member.polls else TopicUse.WORKERS)
 
     async def before_start(self, group: str, name: str, *, broadcasts: bool = False) -> None:
         """Store what others have read of a topic, if it is new to a group."""

@@ -10,7 +10,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.engine import Engine
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
-from ledgermq.broker.state.hidden_rows import TOPIC_USE_ID, TopicUse
+from ledgermq.broker.state.hidden_rows import IN_USE, TOPIC_USE_ID, TopicUse
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.connection import Connection
@@ -32,18 +32,20 @@ class TopicUses:
     def is_missing(self, group: str, name: str) -> bool:
         """Whether a group's use of a topic must still be stored; each pull and pop calls this."""
         use = self._node.query_offset(group, name, TOPIC_USE_ID)
-        if use == TopicUse.USES or not is_program(group) or topics.is_retry(name):
+        if use in IN_USE or not is_program(group) or topics.is_retry(name):
             return False
         topic = self._node.metadata.topics.get(name)
         if topic is None or (topic.is_lite and use is None):  # its subscribed names hold instead
             return False
         return self._clients.message_model(group) != "BROADCASTING"
 
-    def store(self, group: str, topic: str) -> None:
-        """Store that a group uses a topic."""
+    def store(self, group: str, topic: str, use: TopicUse) -> None:
+        """Store that a group uses a topic; a later poller does not hide that it has workers."""
         node = self._node
-        if node.ready and group in node.metadata.groups and self.is_missing(group, topic):
-            node.commit_offset(group, topic, TOPIC_USE_ID, int(TopicUse.USES))
+        has_pollers = node.query_offset(group, topic, TOPIC_USE_ID) == TopicUse.POLLERS
+        is_due = has_pollers or self.is_missing(group, topic)
+        if is_due and node.ready and group in node.metadata.groups:
+            node.commit_offset(group, topic, TOPIC_USE_ID, int(use))
 
     def end_for_broadcasters(self, group: str) -> None:
         """End the uses of a group whose members all broadcast, because they commit nothing."""

@@ -17,6 +17,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.retention.room.holds import WayOut
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.hidden_rows import TOPIC_USE_ID, TopicUse
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import HOLD_UNREAD
@@ -41,18 +42,18 @@ class WaysOut:
         self._backlogs = backlogs
         self._keys = keys
 
-    def choose(
+    async def choose(
         self, group: str, reading: Reading, queues: Sequence[Backlog], *, is_kept: bool
     ) -> WayOut:
         """A worker that is stopped or slow only needs to skip its present backlog.
 
         With `is_kept`, the topic's `keep.unread.for` overrules a group's attribute and deletion.
         """
-        way_out = None if is_kept else self._without_commits(group, reading, queues)
+        way_out = None if is_kept else await self._without_commits(group, reading, queues)
         skip = shlex.join(["skipAccumulatedMessage", "-g", group, "-t", reading.topic])
         return way_out or self._behind_stuck_key(group, queues) or WayOut(skip, commits=True)
 
-    def _without_commits(
+    async def _without_commits(
         self, group: str, reading: Reading, queues: Sequence[Backlog]
     ) -> WayOut | None:
         topic, name = reading.origin, shlex.quote(group)
@@ -63,7 +64,8 @@ class WaysOut:
         if topics.is_retry(reading.topic):
             return None
         members, offsets = self._clients.members(group), self._node.query_offsets(group, topic)
-        if not (members or offsets):
+        polls = self._node.query_offset(group, topic, TOPIC_USE_ID) == TopicUse.POLLERS
+        if polls and not members and not await self._backlogs.has_committed(group, topic):
             origins = {r.origin for r in self._backlogs.readings(group)}
             has_others = origins - {topic, topics.retry_topic(group)}
             command = leave if has_others else f"deleteSubGroup -c {cluster} -g {name}"
