@@ -25,6 +25,7 @@ from ledgermq.broker.retention.room.gauge import DiskGauge
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.stats import BrokerStats
+from ledgermq.remoting.bodies.store_reports import StoreKind
 
 BeforeExpiry = Callable[[str, Mapping[int, int]], Awaitable[None]]
 NeededOffsets = Callable[[Container[str]], Awaitable[Mapping[QueueKey, int]]]
@@ -133,6 +134,10 @@ class Engine(ABC):
 
     def aside_folders(self) -> dict[Path, int]:
         """Return the folders with log files that a bootstrap has given up, each with its bytes."""
+        return {}
+
+    def lost_records(self) -> dict[StoreKind, str]:
+        """Return the reports of the damaged messages that a master has recently given up."""
         return {}
 
     @property

@@ -44,7 +44,7 @@ def start_of(
         return first
     ms = node.query_offset(group, topic, SUBSCRIBED_ID)
     is_opened = bool(ms and accepts.opened and node.query_offset(group, topic, OPENED_ID))
-    if not is_opened and accepts.young and not first and reader.is_young(topic, queue_id):
+    if not is_opened and accepts.young and reader.is_young(topic, queue_id):
         return 0
     if ms and (is_opened or accepts.subscribed):
         return disk_start(node, *queue) or Moment(ms, is_opened)

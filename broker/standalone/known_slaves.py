@@ -107,6 +107,11 @@ class KnownSlaves:
                 self._save()
         return not self._known.old
 
+    def names(self) -> list[str]:
+        """Describe the slaves that have copied this log, for a report."""
+        new = (f"at {host} with brokerId {n}" for n, host in self._known.new.items())
+        return [*new, *(f"at {host}" for host in self._known.old if host != _UNKNOWN)]
+
     def _has_old(self, host: str) -> bool:
         return any(one.host == host and one.broker_id is None for one in self._connected)
 

@@ -4,9 +4,10 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor
-from typing import override
+from typing import Final, override
 
 from ledgermq.base.errors import PeerError
+from ledgermq.broker.log.damage import DamagedRecordError
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.log.record_checksum import is_damaged
@@ -24,12 +25,12 @@ from .record_check import StandaloneCheck
 
 log = logging.getLogger(__name__)
 
+# Behind damage, an intact record is searched in reads of this size, which overlap by half.
+_SEARCH_BYTES: Final = 16 << 20
+
 
 class StandaloneSource(RecordSource):
-    """The records that are dispatched.
-
-    A damaged record is refused, and the broker continues: no other node could repair it.
-    """
+    """The records that are dispatched; the broker continues after damage, see `log/damage.py`."""
 
     def __init__(
         self,
@@ -38,11 +39,15 @@ class StandaloneSource(RecordSource):
         threads: Executor,
         reads: ReadsUnderWay,
         trim_bounds: Callable[[], Awaitable[None]],
+        *,
+        logs_damage: bool,
     ) -> None:
         """Read the records that `dispatcher` has applied; `reads` counts reads in threads.
 
-        `trim_bounds` lets all queues begin where the log does.
+        `trim_bounds` lets all queues begin where the log does. A master does not need
+        `logs_damage`, because it reports its losses.
         """
+        self._logs_damage = logs_damage
         self._trim_bounds = trim_bounds
         self._log = commit_log
         self._dispatcher = dispatcher
@@ -50,8 +55,8 @@ class StandaloneSource(RecordSource):
         self._threads = threads
         self._reads = reads
         self.segment_bytes = commit_log.segment_bytes
-        # Physical offset of a unit -> the damage found there, so that it is searched only once.
-        self._damage: dict[int, str] = {}
+        # The damaged bytes of the log with their errors, so that they are searched only once.
+        self._damage: dict[range, str] = {}
 
     @property
     @override
@@ -83,24 +88,56 @@ class StandaloneSource(RecordSource):
             raise PeerError(ResponseCode.SYSTEM_ERROR, "the message was removed; try again")
         if not 0 <= pos < self._dispatcher.applied:
             return False
-        if pos in self._damage:
-            raise PeerError(ResponseCode.SYSTEM_ERROR, self._damage[pos])
         loop = asyncio.get_running_loop()
-        reached = await loop.run_in_executor(self._threads, self._record_at_or_before, pos)
-        head = await self.read_at(reached, HEAD_BYTES)
-        data = await self.read_at(reached, size_of(head))
-        try:
-            scan.check(data, reached, self.segment_bytes - reached % self.segment_bytes)
-        except RecordError as e:
-            raise self._refusal(pos, reached, e.remark) from e
-        return reached == pos and check.records(data, pos, [unit], [offset]) is not None
+        with self._reads.reading(pos):
+            data = await loop.run_in_executor(self._threads, self._read_whole, pos, unit.size)
+            if check.records(data, pos, [unit], [offset]) is not None:
+                return True
+            if (span := next((known for known in self._damage if pos in known), None)) is None:
+                found = await loop.run_in_executor(self._threads, self._damage_around, pos)
+                if found is None:
+                    return False
+                self._remember(span := found[0], found[1])
+        raise DamagedRecordError(self._damage[span])
 
-    def _record_at_or_before(self, pos: int) -> int:
+    def _remember(self, span: range, what: str) -> None:
+        kept = {old: text for old, text in self._damage.items() if old.stop > self._log.begin_pos}
+        text = str(self._log.damaged(span.start, what))
+        if self._logs_damage and span not in kept:
+            log.error("a message cannot be read: %s", text)
+        self._damage = kept | {span: text}
+
+    def _read_whole(self, pos: int, size: int) -> bytes:
+        """Read bytes of one file. A disk returns fewer before a bad sector, which is no damage."""
+        size = min(max(size, 0), scan.next_file(pos, self.segment_bytes) - pos)
+        if len(data := self._log.read(pos, size)) < size:
+            path, at = self._log.segments.path_of(pos), pos % self.segment_bytes + len(data)
+            raise PeerError(ResponseCode.SYSTEM_ERROR, f"{path} cannot be read at byte {at}")
+        return data
+
+    def _damage_around(self, pos: int) -> tuple[range, str] | None:
+        """Return the damaged bytes that include `pos`, and their fault; None: it is intact."""
+        start, end = pos - pos % self.segment_bytes, scan.next_file(pos, self.segment_bytes)
+        while True:
+            at = self._record_at_or_before(start, pos)
+            head = self._read_whole(at, HEAD_BYTES)
+            if head.startswith(scan.blank(end - at)):
+                return None
+            try:
+                size = size_of(head)
+                scan.check(self._read_whole(at, size) if size <= end - at else head, at, end - at)
+            except RecordError as e:
+                if (start := self._intact_after(at, pos)) > pos:
+                    return range(at, start), e.remark
+            else:
+                if (start := at + size) > pos:
+                    return None
+
+    def _record_at_or_before(self, start: int, pos: int) -> int:
         """Position of the record that contains byte `pos`, or of a damaged one before it.
 
-        Found from the start of its file, where the size of each record leads to the next one.
+        Found from the record at `start`, because the size of each record leads to the next one.
         """
-        start = pos - pos % self.segment_bytes
         while True:
             at = start
             for offset, size in scan.walk(self._log.read_records(start), start):
@@ -112,13 +149,14 @@ class StandaloneSource(RecordSource):
                 return at
             start = at
 
-    def _refusal(self, unit_pos: int, pos: int, what: str) -> PeerError:
-        """The refusal of the message at `unit_pos`, because the record at `pos` is damaged."""
-        text = str(self._log.damaged(pos, what))
-        if self._log.begin_pos <= unit_pos:
-            log.error("a message cannot be read: %s", text)
-            self._damage[unit_pos] = text
-        return PeerError(ResponseCode.SYSTEM_ERROR, text)
+    def _intact_after(self, at: int, pos: int) -> int:
+        """Position of the next intact record; the search may end anywhere behind `pos`."""
+        end = min(scan.next_file(at, self.segment_bytes), self._dispatcher.applied)
+        for start in range(at + 1, pos + 1, _SEARCH_BYTES // 2) or [at + 1]:
+            data = self._read_whole(start, min(_SEARCH_BYTES, end - start))
+            if (found := scan.find_intact(data, start, self.segment_bytes)) is not None:
+                return found
+        return min(pos + _SEARCH_BYTES // 2, end)
 
     @override
     async def read_record(self, physical_offset: int) -> bytes | None:

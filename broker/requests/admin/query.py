@@ -6,6 +6,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.key_index.index_view import IS_BEHIND, IndexView
 from ledgermq.broker.key_index.key_index import Found
 from ledgermq.broker.key_index.record_keys import keys_of
+from ledgermq.broker.log.damage import passing_losses
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
@@ -88,6 +89,10 @@ async def find(broker: RequestContext, header: QueryMessageRequest) -> tuple[Fou
     Raises:
         PeerError: the index is being built or repaired, unless it has the wanted message id.
     """
+    return await passing_losses(lambda: _find(broker, header))
+
+
+async def _find(broker: RequestContext, header: QueryMessageRequest) -> tuple[Found, bytes, bool]:
     wanted = _UNIQUE_KEY_COUNT if header.unique_key_query else header.max_num
     count = min(wanted, broker.config.max_msgs_num_batch)
     index = broker.engine.index

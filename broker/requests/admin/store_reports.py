@@ -22,6 +22,7 @@ async def store_reports(
     found = {
         StoreKind.FAILED_APPEND: engine.gauge.failed_append,
         StoreKind.UNFREED_SPACE: engine.gauge.futile_removal,
+        **engine.lost_records(),
     }
     with suppress(OSError):  # an operator is removing them
         sizes = (f"{path} ({bytes_text(size)})" for path, size in engine.aside_folders().items())

@@ -6,7 +6,6 @@ hole has only read messages, and is hidden.
 """
 
 import asyncio
-import logging
 import struct
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -25,14 +24,13 @@ from ledgermq.remoting.names import PARCEL_TOPIC
 from .format import (
     HEAD_BYTES,
     DamagedParcelError,
+    Directory,
     Table,
     decode_directory,
     decode_table,
     directory_bytes,
 )
 from .pieces import Parcel, Piece, insert, reach, within
-
-log = logging.getLogger(__name__)
 
 PARCEL_QUEUE = PARCEL_TOPIC, 0
 # Tables of runs that stay decoded, for the consumers that read them in several pulls.
@@ -48,14 +46,12 @@ class LogView(NamedTuple):
         created: returns the point at which a topic was created. A parcel with a lower stamp has the
             messages of a deleted topic of that name.
         stamp: returns that point for the record at a position.
-        is_repaired: damage stops the node, which then gets the intact log from its leader.
     """
 
     begin_pos: Callable[[], int]
     decided: Callable[[], int]
     created: Callable[[str], int]
     stamp: Callable[[int], Awaitable[int]]
-    is_repaired: bool
 
 
 class _Queue:
@@ -73,6 +69,9 @@ class _Queue:
 class Catalog:
     """The carried messages of all queues; await `scan` before a series of questions."""
 
+    # Whether lost messages may have left holes; only in a log that no other node repairs.
+    has_damage = False
+
     def __init__(self, source: RecordSource, dispatched: Dispatched, view: LogView) -> None:
         self.source = source
         self._dispatched = dispatched
@@ -85,7 +84,6 @@ class Catalog:
         self._scanned = self._swept = -1
         # `Directory.before_pos` and the size of the newest parcels, by their queue offsets.
         self._recent: dict[int, tuple[int, int]] = {}
-        self._damaged_pos = -1
         self._tables: dict[int, Table] = {}
         self._cached_units = 0
         self._lock = asyncio.Lock()
@@ -105,11 +103,6 @@ class Catalog:
     def is_used(self) -> bool:
         """Whether the log has ever had a parcel."""
         return PARCEL_QUEUE in self._dispatched.queues.by_key
-
-    @property
-    def has_damage(self) -> bool:
-        """Whether the log has a parcel whose directory cannot be read, so queues may have holes."""
-        return self._damaged_pos >= self._view.begin_pos()
 
     def is_current(self) -> bool:
         """Whether the catalog has the parcels of all removed files; it starts to read new ones."""
@@ -154,19 +147,16 @@ class Catalog:
 
     async def _add(self, own: ConsumeQueue, offset: int, unit: Unit) -> None:
         read, pos = self.source.read_at, unit.physical_offset
+        parcel = Parcel(offset, pos, unit.size, 0)
         try:
-            parcel = Parcel(offset, pos, unit.size, await self._view.stamp(pos))
+            parcel = parcel._replace(stamp=await self._view.stamp(pos))
             body_pos = pos + body_span(await read(pos, min(unit.size, MAX_BODY_AT)))[0]
             size = min(directory_bytes(await read(body_pos, HEAD_BYTES)), unit.size)
             directory = decode_directory(await read(body_pos, size))
         except (DamagedParcelError, struct.error) as e:
-            if pos >= self._view.begin_pos() and own is self._follow():
-                error = await self._damaged(Parcel(offset, pos, unit.size, 0), e)
-                if self._view.is_repaired or not self._dispatched.serving:
-                    raise error from e
-                log.error("the messages of a parcel are lost: %s", error.remark)
-                self._damaged_pos = pos
-            return
+            if pos < self._view.begin_pos() or own is not self._follow():
+                return
+            body_pos, directory = 0, await self._without_directory(parcel, e)
         if own is not self._follow():
             return
         self._recent[offset] = directory.before_pos, unit.size
@@ -177,6 +167,10 @@ class Catalog:
                 queue = self._queues.setdefault(key, _Queue())
                 insert(queue.pieces, Piece(run.first, stop, run, body_pos + at, parcel))
                 queue.reached = -1, -1
+
+    async def _without_directory(self, parcel: Parcel, cause: Exception) -> Directory:
+        """Return what is left of a parcel, with the positions of its runs in the log, or raise."""
+        raise await self._damaged(parcel, cause) from cause
 
     # --- questions ----------------------------------------------------------------------------
 

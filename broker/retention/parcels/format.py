@@ -27,8 +27,10 @@ HEAD_BYTES: Final = _HEAD.size
 _VERSION: Final = 1
 _CRC_BYTES: Final = 4
 _KEY_BYTES: Final = 9
+# What a table has for each record.
+ROW_BYTES: Final = UNIT_BYTES + _CRC_BYTES
 # What a parcel adds to a record with one key, and more than it adds for a run besides its topic.
-RECORD_OVERHEAD: Final = UNIT_BYTES + _CRC_BYTES + _KEY_BYTES
+RECORD_OVERHEAD: Final = ROW_BYTES + _KEY_BYTES
 RUN_OVERHEAD: Final = 80
 _MAX_KEYS: Final = (MAX_PROPERTIES_BYTES - 16) // _KEY_BYTES
 # The only key of a parcel whose keys do not fit into its properties.
@@ -62,7 +64,7 @@ class Run(msgspec.Struct, array_like=True, frozen=True, gc=False):
     @property
     def table_bytes(self) -> int:
         """The length of the table."""
-        return self.number * (UNIT_BYTES + _CRC_BYTES)
+        return self.number * ROW_BYTES
 
 
 class Directory(NamedTuple):

@@ -2,16 +2,24 @@
 
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from operator import attrgetter
 from typing import override
 
 from ledgermq.base import budget
 from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.key_index.record_keys import key_hash
+from ledgermq.broker.log.damage import DamagedRecordError
 from ledgermq.broker.log.history import ArchiveReadError, History, OldMessages
 from ledgermq.broker.log.reader import Dispatched
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
-from ledgermq.broker.queues.pulls import PullResult, PullStatus, select_matches, units_to_scan
+from ledgermq.broker.queues.pulls import (
+    PullResult,
+    PullStatus,
+    passed_to,
+    select_matches,
+    units_to_scan,
+)
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.remoting.message.record import peek_record
 from ledgermq.remoting.names import PARCEL_TOPIC
@@ -56,12 +64,14 @@ class Parcels(History):
         return within(self.catalog.pieces(key), start, self._local(key).min_offset)
 
     async def store_ms(self, piece: Piece, offset: int) -> int:
-        """Return the store time of a carried message."""
+        """Return the store time of a carried message; of a damaged one, the latest possible."""
         if offset == piece.run.first:
             return piece.run.first_ms
-        return peek_record((await self.catalog.records(piece, [offset]))[0]).store_timestamp_ms
+        with suppress(DamagedRecordError):
+            return peek_record((await self.catalog.records(piece, [offset]))[0]).store_timestamp_ms
+        return piece.run.last_ms
 
-    async def first_since(self, key: QueueKey, store_ms: int) -> int | None:
+    async def first_since(self, key: QueueKey, store_ms: float) -> int | None:
         """Return the offset of the first carried message that was stored then or later, if any."""
         for piece in [p for p in self.carried(key) if p.run.last_ms >= store_ms]:
             low, high = piece.start, piece.stop
@@ -81,7 +91,7 @@ class Parcels(History):
         following = await local.first_offset_from(pos)
         now = [range(piece.start, piece.stop) for piece in self.carried(key)]
         if archive is None or not archive.keeps(pos):
-            now.append(range(local.min_offset, following))
+            now += local.intact(range(local.min_offset, following))
         kept = [piece for piece in self.catalog.pieces(key) if piece.pos >= pos]
         if archive is None and not self.catalog.has_damage:
             kept = list(within(kept, reach(kept, following), following))
@@ -150,7 +160,8 @@ class Parcels(History):
             at = bisect_left(units, pos, key=_pos_of)
             offset = piece.run.first + at
             if units[at].physical_offset == pos and offset >= self.first_offset(key):
-                return (await self.catalog.records(piece, [offset]))[0]
+                for newest in within(self.catalog.pieces(key), offset, offset + 1):
+                    return (await self.catalog.records(newest, [offset]))[0]
         return None
 
 
@@ -208,9 +219,9 @@ class _Carried(OldMessages):
         if piece is not None and following == offset:
             found = await self._read(piece, max_count, max_bytes, codes)
         elif self._archived is None:
-            found = PullResult(
-                PullStatus.OFFSET_TOO_SMALL, [], following, 0, self._local.max_offset
-            )
+            found = passed_to(self._local, following)
+            if offset < self._lowest:
+                found.status = PullStatus.OFFSET_TOO_SMALL
         else:
             found = await self._archived.find(offset, max_count, max_bytes, codes)
             if found.status is PullStatus.OFFSET_TOO_SMALL:

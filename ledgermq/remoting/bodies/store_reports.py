@@ -15,6 +15,9 @@ class StoreKind(StrEnum):
     ASIDE_FILES = "aside_files"
     LOST_LOG = "lost_log"
     KNOWN_LOST_LOG = "known_lost_log"
+    LOST_RECORDS = "lost_records"
+    # The physical offsets of some of those records, joined by spaces.
+    LOST_POSITIONS = "lost_positions"
     NEW_GROUP = "new_group"
     POWER_LOSS = "power_loss"
     ASYNC_FLUSH = "async_flush"

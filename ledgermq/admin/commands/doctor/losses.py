@@ -1,8 +1,11 @@
-"""The findings and notes of `mqadmin doctor` about a log that went back, or may have."""
+"""The findings and notes of `mqadmin doctor` about lost records, and a log that went back."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies.store_reports import StoreKind
+from ledgermq.remoting.message.ids import host_offset_msg_id, pack_host
 
 from .finding import Finding
 
@@ -32,6 +35,27 @@ def findings(
             " Java, Go and C++ consumers, which may skip new messages. This finding ends after an"
             f" hour, or with: {command(f'confirmLoss -b {address}')}",
         )
+
+
+def lost_records(
+    address: str, slaves: Sequence[str], reports: Mapping[str, str], command: Callable[[str], str]
+) -> Iterator[Finding]:
+    """Yield a finding if a master has given up damaged messages; `slaves` are addresses."""
+    if not (evidence := reports.get(StoreKind.LOST_RECORDS)):
+        return
+    repair = "Check its disk, and send the lost messages again. This finding ends after an hour"
+    if slaves:
+        repair += f". The slave {' or '.join(slaves)} may have them, until it removes their file"
+        with suppress(PeerError):  # an offset message id has no place for a hostname
+            positions = map(int, reports.get(StoreKind.LOST_POSITIONS, "").split())
+            if ids := ",".join(host_offset_msg_id(pack_host(slaves[0]), at) for at in positions):
+                repair += f": {command(f'queryMsgById -i {ids}')}"
+    yield Finding(
+        f"the broker {address} has lost damaged messages",
+        "Their records have repeatedly failed their checksums. Consumers and retention pass them",
+        evidence,
+        repair,
+    )
 
 
 def notes(reports: Mapping[str, Mapping[str, str]]) -> Iterator[str]:

@@ -12,14 +12,16 @@ import pytest
 from ledgermq.broker.ha import tables
 from ledgermq.broker.ha.protocol import READS_PARCELS, encode_position
 from ledgermq.broker.ha.replication import Replication
-from ledgermq.broker.standalone import known_slaves
+from ledgermq.broker.standalone import known_slaves, lost_records
 from ledgermq.broker.store_tools.backup import back_up, restore
 from ledgermq.broker.store_tools.export_store import write_java_store
 from ledgermq.dledger.errors import CallerError
 from ledgermq.remoting.bodies.route import MISSING_COPIES, DiskState
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.names import PARCEL_TOPIC
+from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.ha.test_replication import Pair, pair  # noqa: F401
+from tests.integration.broker.retention.test_carried import pull
 from tests.support import until
 from tests.support.brokers import HOST, service_of
 from tests.support.parcels import (
@@ -406,41 +408,80 @@ def damage(master: StandaloneBroker, pos: int) -> None:
         file.write(b"\xff" * 4)
 
 
-@pytest.mark.thorough
-async def test_a_damaged_record_in_a_parcel_is_refused_until_the_group_skips_it(both: Pair) -> None:
-    master = both.master
-    bodies = await with_backlog(master)
-    await carried(master)
-    piece = master.master.parcels.catalog.pieces(("T", 0))[3]
-    damage(master, piece.pos + piece.run.size - 500)
-    assert (await master.pull("T", piece.start)).code == 1
-    assert await served(master, piece.stop) == bodies[piece.stop :]
-    await fill_until(master.ask, master.app, lambda: master.master.gauge.action.blocking)
-    assert (await master.pull("T", 0)).code == 0
-    await master.commit(piece.stop)
-    await carried(master)
-    assert await served(master, piece.stop) == bodies[piece.stop :]
+async def around_holes(broker: StandaloneBroker) -> list[bytes]:
+    return [message.body for message in await pull(broker)]
 
 
+@pytest.mark.parametrize("is_new", [False, True])
 @pytest.mark.thorough
-async def test_a_damaged_directory_loses_only_its_own_messages(
-    both: Pair, caplog: pytest.LogCaptureFixture
+async def test_a_promoted_slave_has_the_messages_before_a_lost_one(
+    both: Pair, disks: dict[str, int], caplog: pytest.LogCaptureFixture, is_new: bool
 ) -> None:
-    master = both.master
+    master, slave = both.master, both.slave
+    disks["/slave/"] = DISK_BYTES
     bodies = await with_backlog(master)
-    await carried(master)
-    piece = master.master.parcels.catalog.pieces(("T", 0))[3]
-    await master.stop()
-    damage(master, piece.pos - 10)
-    await master.start()
-    await master.master.parcels.catalog.scan()
-    assert "the messages of a parcel are lost" in caplog.text
-    assert (await master.pull("T", 0)).code == 0
-    assert (await master.pull("T", piece.start)).ext["nextBeginOffset"] == str(piece.stop)
-    await carried(master)
-    await master.restart()
-    assert await served(master, piece.stop) == bodies[piece.stop :]
-    assert (await master.pull("T", 0)).code == 0
+    if not is_new:
+        await slave.start(**CARRYING)
+        await copied(both)
+    damage(master, (await read_from(master.ask, "T"))[7].physical_offset + 500)
+    assert await around_holes(master) == bodies[:7] + bodies[8:]
+    if not is_new:
+        assert f"The slave at {HOST} with brokerId 1 may have an intact copy" in caplog.text
+        assert await served(slave) == bodies
+    for _ in range(3):
+        end_pos = master.master.end_pos
+        while master.master.begin_pos < end_pos:
+            await fill_until(
+                master.ask, master.app, lambda at=master.master.end_pos: master.master.end_pos > at
+            )
+            if not is_new:
+                await copied(both)
+    if is_new:
+        await slave.start(**CARRYING)
+    await copied(both)
+    await master.crash()
+    await slave.restart(broker_role="ASYNC_MASTER", broker_id=0)
+    await carried(slave)
+    assert await around_holes(slave) == bodies[:7] + bodies[8:]
+    assert caplog.text.count("is lost") == 1
+
+
+async def test_doctor_shows_a_lost_message_at_the_slave(
+    both: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    master, names = both.master, both.master._more["namesrv_addr"][0]
+    await with_backlog(master, 3)
+    await both.slave.start(**CARRYING)
+    await copied(both)
+    damage(master, (await read_from(master.ask, "T"))[1].physical_offset + 500)
+    await around_holes(master)
+    said = " ".join((await mqadmin("doctor", "-n", names)).out.split())
+    assert said.count("the message at offset 1 of topic T, queue 0 is lost") == 1
+    assert f"The slave {both.slave.app.config.address} may have them" in said
+    words = said[said.index("queryMsgById") :].split()[:5]
+    assert "T-0-1-" in (await mqadmin(*words)).out
+    monkeypatch.setattr(lost_records, "_REPORTED_MS", 0)
+    assert "is lost" not in (await mqadmin("doctor", "-n", names)).out
+
+
+@pytest.mark.parametrize("is_carried", [False, True])
+@pytest.mark.thorough
+async def test_a_slave_refuses_a_damaged_message_that_its_master_has(
+    both: Pair, is_carried: bool
+) -> None:
+    master, slave = both.master, both.slave
+    bodies = await with_backlog(master)
+    pos = (await read_from(master.ask, "T"))[0].physical_offset + 500
+    if is_carried:
+        await carried(master)
+        pos = master.master.parcels.catalog.pieces(("T", 0))[0].pos + 500
+    await slave.start(**CARRYING)
+    await copied(both)
+    damage(slave, pos)
+    for _ in range(2):
+        reply = await slave.pull("T")
+        assert (reply.code, "damaged at byte" in reply.remark) == (1, True)
+    assert await served(master) == bodies
 
 
 @pytest.mark.thorough

@@ -1,8 +1,9 @@
-"""Reads of a standalone commitlog: a damaged record is reported by file and byte."""
+"""Reads of a standalone commitlog: a damaged record is reported by file and byte, and passed."""
 
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -45,17 +46,17 @@ async def pull_one(broker: StandaloneBroker, offset: int) -> Any:
 
 @pytest.mark.parametrize("at", [4, 30, 90, 500])
 @pytest.mark.parametrize("victim", [0, 7, 58])
-async def test_a_broken_record_is_refused_by_file_and_byte(
-    tmp_path: Path, victim: int, at: int
+async def test_a_broken_record_is_reported_by_file_and_byte(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, victim: int, at: int
 ) -> None:
     async with StandaloneBroker(tmp_path) as broker:
         places = await with_messages(broker)
         overwrite(broker, places[victim] + at, b"\xa5\x5a")
         reply = await pull_one(broker, victim)
-        assert reply.code == 1
+        assert (reply.code, reply.ext["nextBeginOffset"]) == (20, str(victim + 1))
         base = places[victim] - places[victim] % SEGMENT_BYTES
-        where = f"commitlog/{base:020d}: damaged at byte {places[victim] - base}"
-        assert where in reply.remark
+        where = f"commitlog/{base:020d} has a damaged record at byte {places[victim] - base}."
+        assert where in caplog.text
         for offset in set(range(60)) - {victim}:
             reply = await pull_one(broker, offset)
             assert (reply.code, reply.ext["nextBeginOffset"]) == (0, str(offset + 1))
@@ -63,28 +64,23 @@ async def test_a_broken_record_is_refused_by_file_and_byte(
         assert await broker.send("T", b"more") == 60
 
 
-async def test_a_broken_record_is_looked_for_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_the_file_is_searched_once_for_the_records_of_a_damaged_sector(
+    tmp_path: Path,
 ) -> None:
     async with StandaloneBroker(tmp_path) as broker:
         places = await with_messages(broker)
-        overwrite(broker, places[30] + 100, b"\xa5")
+        overwrite(broker, places[30] + 100, bytes(4096))
         source = source_of(broker)
-        looks: list[int] = []
-        look = source._record_at_or_before
-
-        def counted(pos: int) -> int:
-            looks.append(pos)
-            return look(pos)
-
-        monkeypatch.setattr(source, "_record_at_or_before", counted)
-        remarks = {(await pull_one(broker, 30)).remark for _ in range(3)}
-        assert len(remarks) == 1
-        assert looks == [places[30]]
-        assert caplog.text.count("a message cannot be read") == 1
+        with patch.object(source, "_damage_around", wraps=source._damage_around) as search:
+            codes = [(await pull_one(broker, offset)).code for offset in range(29, 35)]
+        assert (codes, search.call_count) == ([0, 20, 20, 20, 20, 0], 1)
 
 
-async def test_wrong_queue_unit_stops_the_broker_and_causes_a_rebuild(tmp_path: Path) -> None:
+@pytest.mark.parametrize("damaged_at", [None, 2, 100])
+async def test_wrong_queue_unit_stops_the_broker_and_causes_a_rebuild(
+    tmp_path: Path, damaged_at: int | None
+) -> None:
+    """Also behind a damaged record, the unit is no reason to give its intact message up."""
     async with StandaloneBroker(tmp_path) as broker:
         places = await with_messages(broker)
         bodies = await broker.bodies()
@@ -95,7 +91,11 @@ async def test_wrong_queue_unit_stops_the_broker_and_causes_a_rebuild(tmp_path: 
             file.write((places[33] + 1).to_bytes(8))
         await broker.start()
         assert (await pull_one(broker, 32)).code == 0
+        intact = broker.master._log.read(places[20], 200)
+        if damaged_at:
+            overwrite(broker, places[20] + damaged_at, b"\x7f")
         reply = await pull_one(broker, 33)
+        overwrite(broker, places[20], intact)
         assert reply.code == 1
         assert "unit 33 leads to byte" in str(await broker.app.failed)
         assert not broker.app.node.ready
