@@ -18,6 +18,7 @@ from typing import Final
 
 from ledgermq.base.config.properties import decode, parse_all
 from ledgermq.base.errors import why_unreadable
+from ledgermq.base.file_sizes import FILE_KEYS
 from ledgermq.base.net.addresses import is_ip, split_address, without_brackets
 from ledgermq.base.net.tls.certificates import certificates_in
 from ledgermq.tooling.errors import BadInputError, CommandError
@@ -73,6 +74,11 @@ class BrokerConf:
         """The hosts at which routes let clients dial this broker."""
         group_host, _ = split_address(self.values.get("groupAddress", "")) or ("", 0)
         return [without_brackets(h) for h in (self.values.get("brokerIP1"), group_host) if h]
+
+    @property
+    def file_sizes(self) -> dict[str, str]:
+        """The keys for the sizes of its files."""
+        return {key: self.values[key] for key in FILE_KEYS if key in self.values}
 
     @property
     def inner_password(self) -> str:

@@ -62,6 +62,7 @@ def confs(plan: Plan, machine: Machine) -> dict[str, str]:
         f"dLegerGroup={GROUP}",
         f"dLegerPeers={';'.join(sorted(set(peers)))}",
         f"dLegerSelfId={machine.node}",
+        *(f"{key}={value}" for key, value in plan.file_sizes.items()),
         *([f"groupAddress={plan.group_address}"] if plan.group_address else []),
         *(
             [f"groupAddressCommand={ADDRESS_COMMAND} {plan.floating_ip}"]

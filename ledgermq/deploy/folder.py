@@ -6,12 +6,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ledgermq.base.config.properties import rewrite
+from ledgermq.base.config.properties import decode, rewrite
+from ledgermq.base.file_sizes import FILE_KEYS
 from ledgermq.base.flush import write_durably
 from ledgermq.tooling.errors import CommandError
 
-from .bundle import CONFS
-from .confs import OPTION_KEYS
+from .bundle import CONFS, pack, unpack
+from .confs import BROKER_CONF, OPTION_KEYS
 from .plan import VERSION, Plan
 from .record import Applied, Change, Record
 
@@ -55,6 +56,20 @@ def write_plan(folder: Path, plan: Plan) -> None:
     _write_settings(folder)
     encoded = msgspec.json.encode(plan, order="deterministic")
     write_durably(folder / PLAN_FILE, msgspec.json.format(encoded) + b"\n")
+
+
+def write_file_sizes(folder: Path, plan: Plan, sizes: dict[str, str]) -> None:
+    """Give the plan and its bundles the broker group's sizes, for `join`; raises CommandError."""
+    if sizes == plan.file_sizes:
+        return
+    try:
+        for path in (folder / machine.bundle for machine in plan.machines):
+            files = unpack(path)
+            text = rewrite(decode(files[BROKER_CONF]), dict.fromkeys(FILE_KEYS) | sizes)
+            write_durably(path, pack(files | {BROKER_CONF: text.encode()}))
+        write_plan(folder, replace(plan, file_sizes=sizes))
+    except OSError as e:
+        raise CommandError(f"Cannot write in {folder}: {e.strerror}.") from e
 
 
 def read_change(folder: Path) -> Change:

@@ -72,6 +72,8 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
         chosen: the keys whose option a later `init` was given, and a token that it has added.
             `apply` changes only these, because the operator may have edited the others on the
             machines.
+        file_sizes: the broker group's keys for the sizes of its files, which every later machine
+            needs too. `apply` and `--recover` take them from the machines.
     """
 
     version: int
@@ -87,6 +89,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     keeps_certificates: bool = False
     former_address: str = ""
     chosen: frozenset[str] = frozenset()
+    file_sizes: dict[str, str] = {}
 
     @property
     def name_servers(self) -> str:

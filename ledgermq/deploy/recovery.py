@@ -45,6 +45,7 @@ def recovered(broker: BrokerConf, hosts: Sequence[str], certified: Sequence[str]
         allows_plain=values.get("tls.server.mode") == "permissive",
         metrics_token=values.get(METRICS_KEY, ""),
         keeps_certificates=True,
+        file_sizes=broker.file_sizes,
     )
     usual = plan.certified_hosts(Machine(broker.node, broker.hosts[broker.node]))
     return replace(plan, name=next((host for host in certified if host not in usual), ""))

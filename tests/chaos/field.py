@@ -52,6 +52,9 @@ class Field(Cluster):
         if not os.geteuid() and not subprocess.run(["mount", *options], check=False).returncode:
             self.small = last
 
+    def _size_lines(self, node: Node) -> str:
+        return ""  # the small disk is a fault, and must fill
+
     def remount(self, how: str) -> bool:
         """Remount the small disk as "ro" or "rw"; return whether that was possible."""
         assert self.small is not None

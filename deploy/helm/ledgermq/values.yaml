@@ -32,6 +32,7 @@ broker:
   # Nodes in each pod's dLegerPeers, if more. Set it only when `addPeer` or `doctor` asks for that.
   listedReplicas: 0
   storage:
+    # A new group with less than 4Gi gets smaller log files, and keeps them.
     size: 20Gi
     # Default: the cluster's default StorageClass.
     className: ""

@@ -10,7 +10,7 @@ import click
 
 from ledgermq.admin.duration import Duration
 from ledgermq.deploy.confs import CA_FILE, INSTALL
-from ledgermq.deploy.folder import write_change
+from ledgermq.deploy.folder import write_change, write_file_sizes
 from ledgermq.deploy.record import Change
 from ledgermq.deploy.service import UNIT_FOLDER
 from ledgermq.process.printable import printable
@@ -189,6 +189,8 @@ class _Run:
         change = Change(newest.number + (newest.digest != self._wish.digest), self._wish.digest)
         if change != self._wish.last_change:
             write_change(self._folder, change)
+        if (sizes := survey.file_sizes) is not None:
+            write_file_sizes(self._folder, self._wish.plan, sizes)
         for each in survey.machines:
             link = self._fleet.links[each.machine]
             same = {edit.name: edit.managed for edit in each.edits if edit.after == edit.before}

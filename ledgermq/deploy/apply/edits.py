@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from ledgermq.base.config.properties import decode, may_be_secret, rewrite
+from ledgermq.base.file_sizes import FILE_KEYS, file_settings, fitting_file_bytes
 from ledgermq.deploy.bundle import CONFS, values_in
 from ledgermq.deploy.confs import ADDRESS_KEYS, BROKER_CONF, ETC, METRICS_KEY, confs, kind_of
 from ledgermq.deploy.folder import SETTINGS_FOLDER
@@ -53,6 +54,7 @@ def edits_of(
         if before is not None:
             _refuse_drift(f"{machine.host}:{ETC / name}", present, applied, managed)
         wanted = dict.fromkeys(applied.values) | managed | dict(_name_servers(wish.plan, present))
+        wanted |= _first_sizes(wish, fleet) if name == BROKER_CONF else {}
         peers = sorted(each.peer for each in wish.plan.machines)
         # Until its log has the list of members, a broker takes the voters from its file.
         has_list = name == BROKER_CONF and server.pid and sorted(members) == peers
@@ -68,6 +70,15 @@ def edits_of(
         future = before if before is not None and not changes else _encoded(after)
         edits.append(Edit(name, before, future, changes, managed))
     return edits
+
+
+def _first_sizes(wish: Wish, fleet: Mapping[Machine, Facts]) -> Values:
+    """Return the sizes of a new broker group's files. Later machines copy another one's file."""
+    disks = [facts.disk_bytes or 0 for facts in fleet.values() if BROKER_CONF not in facts.files]
+    if len(disks) < len(wish.plan.machines) or not all(disks):
+        return {}
+    file_bytes = fitting_file_bytes(min(disks), wish.settings["broker"].get("maxMessageSize"))
+    return dict.fromkeys(FILE_KEYS) | file_settings(file_bytes)
 
 
 def _encoded(text: str) -> bytes:

@@ -27,6 +27,7 @@ class Facts(Struct, frozen=True):
         files: those of them that exist, and the certificates without their key.
         has_release: /opt/ledgermq leads to the new release.
         old_units, edited_units: those that `apply` replaces, and those that it keeps.
+        disk_bytes: the size of the disk for a new store of the broker; None if it has a store.
     """
 
     servers: dict[str, Server] = {}
@@ -35,6 +36,7 @@ class Facts(Struct, frozen=True):
     has_release: bool = False
     old_units: list[str] = []
     edited_units: list[str] = []
+    disk_bytes: int | None = None
 
 
 class Edit(Struct, frozen=True):

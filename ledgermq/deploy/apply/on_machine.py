@@ -1,6 +1,7 @@
 """What the agent reads and changes on its own machine."""
 
 import re
+import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -36,8 +37,18 @@ def survey() -> Facts:
     if SERVER_FILE in files:
         files[SERVER_FILE] = _PRIVATE_KEY.sub(b"", files[SERVER_FILE])
     old, edited = units.differing()
-    names_of = ([path.name for path in paths] for paths in (old, edited))
-    return Facts(servers, files, _record(), INSTALL.resolve() == _OWN, *names_of)
+    old_units, edited_units = ([path.name for path in paths] for paths in (old, edited))
+    return Facts(
+        servers, files, _record(), INSTALL.resolve() == _OWN, old_units, edited_units, _disk_bytes()
+    )
+
+
+def _disk_bytes() -> int | None:
+    store = placing.home_of(BROKER_CONF) / "store"
+    if any(store.glob("dledger-*")):
+        return None
+    use = shutil.disk_usage(next(path for path in (store, *store.parents) if path.exists()))
+    return use.used + use.free
 
 
 def _server(name: str) -> Server | None:

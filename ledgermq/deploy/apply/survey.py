@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from ledgermq.deploy.bundle import values_in
+from ledgermq.deploy.bundle import BrokerConf, values_in
 from ledgermq.deploy.confs import BROKER_CONF, NAMESRV_CONF, kind_of
 from ledgermq.deploy.plan import GROUP, Machine
 from ledgermq.tooling.errors import CommandError
@@ -53,6 +53,12 @@ class Survey:
     def differs(self) -> bool:
         """Whether there is something to change."""
         return bool(self.steps) or any(each.lines() for each in self.machines)
+
+    @property
+    def file_sizes(self) -> dict[str, str] | None:
+        """The future sizes of the files of `init`'s group; None if no machine has its broker."""
+        edits = (edit for each in self.machines for edit in each.edits if edit.name == BROKER_CONF)
+        return next((BrokerConf(values_in(edit.after)).file_sizes for edit in edits), None)
 
     def by_host(self) -> dict[str, list[str]]:
         """Return the lines of each machine; none if it matches."""

@@ -71,7 +71,12 @@ def read_wish(folder: Path) -> Wish:
     settings = {
         kind_of(name): dict(_own_keys(folder / SETTINGS_FOLDER / name, plan)) for name in CONFS
     }
-    content = plan, settings, [files[SERVER_FILE] for files in bundles.values()]
+    # The sizes come from the machines, so they are no change of the folder.
+    content = (
+        msgspec.structs.replace(plan, file_sizes={}),
+        settings,
+        [files[SERVER_FILE] for files in bundles.values()],
+    )
     digest = hashlib.sha256(msgspec.json.encode(content, order="deterministic")).hexdigest()[:12]
     return Wish(plan, bundles, settings, read_change(folder), digest)
 

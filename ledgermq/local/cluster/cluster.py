@@ -31,6 +31,7 @@ from ledgermq.tooling.servers import Groups, port_of
 from ledgermq.tooling.waiting import wait_for
 
 from .confs import conf_text
+from .file_sizes import size_lines
 from .layout import FIRST_GROUP, NAME_SERVER, PROXY, RELAY, TOXIPROXY, Node
 from .settings import environment_of_processes
 from .state import look
@@ -208,7 +209,10 @@ class Cluster(ClusterView):
         node.conf.touch()
         node.conf.chmod(0o600)  # EXTRA_CONF may have passwords
         tools = f"toolsListenPort={self._free_tools_port()}\n" if node.name == NAME_SERVER else ""
-        node.conf.write_text(conf_text(self.settings, node) + tools)
+        node.conf.write_text(conf_text(self.settings, node, self._size_lines(node)) + tools)
+
+    def _size_lines(self, node: Node) -> str:
+        return size_lines(self.settings, self.brokers, node.group) if node.group else ""
 
     def _free_tools_port(self) -> int:
         """Return the name server's port for web consoles; 0 if something else needs it."""

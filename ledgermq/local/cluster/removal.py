@@ -8,6 +8,7 @@ from pathlib import Path
 
 from ledgermq.local.errors import TrialError
 
+from .file_sizes import record_of
 from .layout import NAME_SERVER, Node, nodes_of, proxy, relay, toxiproxy
 from .settings import DEPLOYMENTS, Settings
 
@@ -34,6 +35,8 @@ def remove_files(settings: Settings) -> list[Path]:
             shutil.rmtree(node.store, ignore_errors=True)
         shutil.rmtree(node.logs, ignore_errors=True)
         node.conf.unlink()
+        if node.group:
+            record_of(settings, node.group).unlink(missing_ok=True)
     shutil.rmtree(settings.run, ignore_errors=True)
     for folder in (settings.folder / "conf", settings.folder / "logs", settings.folder):
         with suppress(OSError):

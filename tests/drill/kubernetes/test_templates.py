@@ -328,3 +328,11 @@ def test_ports_of_the_relay_stay_when_a_group_is_retired(render, address, routed
     config, warnings = read_config(None, keys, env).checked()
     assert (config.port, config.group_ports["RaftNode01"], warnings) == (8080, 8090, [])
     assert config.access_address == routed
+
+
+@pytest.mark.parametrize(("size", "is_small"), [("500M", True), ("3.5Gi", True), ("20Gi", False)])
+def test_a_small_volume_is_named_without_a_change_of_the_immutable_claims(render, size, is_small):
+    broker = render({"broker": {"storage": {"size": size}}})["StatefulSet", "broker"]
+    [container] = pod_of(broker)["containers"]
+    assert ({"name": "FIRST_VOLUME_SIZE", "value": size} in container["env"]) == is_small
+    assert broker["spec"]["volumeClaimTemplates"][0]["metadata"] == {"name": "store"}

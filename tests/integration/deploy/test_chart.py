@@ -139,3 +139,30 @@ def test_update_keeps_the_majority(states: str, step: str) -> None:
 
 def test_group_of_two_without_a_budget_is_updated() -> None:
     assert next_step("aa", may_pause=True) == "1"
+
+
+@pytest.mark.parametrize(
+    ("stored", "variables", "mib"),
+    [
+        (None, {"FIRST_VOLUME_SIZE": "2Gi"}, 256),
+        (None, {"FIRST_VOLUME_SIZE": "0.1G"}, 16),
+        (None, {"FIRST_VOLUME_SIZE": "4Gi"}, 1024),
+        (None, {"FIRST_VOLUME_SIZE": "2Gi", "SETTING_mapedFileSizeCommitLog": "8388608"}, 8),
+        (1024, {"FIRST_VOLUME_SIZE": "2Gi"}, 1024),
+        (256, {}, 256),
+    ],
+)
+def test_only_an_empty_volume_gets_files_that_fit(tmp_path: Path, stored, variables, mib) -> None:
+    if stored:
+        (tmp_path / "dledger-n1").mkdir()
+        identity = json.dumps({"segmentBytes": stored << 20})
+        (tmp_path / "dledger-n1/identity.json").write_text(identity)
+    variables |= {"SETTING_storePathRootDir": str(tmp_path)}
+    config = started(tmp_path, PYTHONPATH=str(ROOT), **variables)
+    assert config.mapped_file_size_commit_log == mib << 20
+    if stored:  # also with an image that lacks the function
+        assert started(tmp_path, **variables).mapped_file_size_commit_log == mib << 20
+
+
+def test_an_older_image_guesses_no_size_for_a_small_volume(tmp_path: Path) -> None:
+    assert "set mappedFileSizeCommitLog" in start(tmp_path, FIRST_VOLUME_SIZE="2Gi").stderr

@@ -21,9 +21,10 @@ from ledgermq.deploy.apply.facts import Facts, Progress, Server
 from ledgermq.deploy.apply.installer import build_of, extras_in
 from ledgermq.deploy.apply.members import steps_of
 from ledgermq.deploy.apply.servers import Service
+from ledgermq.deploy.apply.survey import Survey
 from ledgermq.deploy.apply.wish import read_wish
-from ledgermq.deploy.bundle import CONFS, values_in
-from ledgermq.deploy.folder import write_change
+from ledgermq.deploy.bundle import CONFS, unpack, values_in
+from ledgermq.deploy.folder import write_change, write_file_sizes
 from ledgermq.deploy.record import Applied, Change, Record
 from ledgermq.tooling.errors import CommandError
 from tests.unit.deploy.test_setup import HOSTS, remove_token, run
@@ -318,3 +319,45 @@ def test_extras_and_upgrade_steps():
     assert steps.startswith(f"### Upgrade from {OLDEST_PEER_VERSION}\n")
     assert "\n1. " in steps
     assert "Stores of" not in steps
+
+
+SIZE_KEY = "mappedFileSizeCommitLog"
+
+
+def future_size(fleet: dict, number: int = 0) -> str | None:
+    return values_in(differences(fleet, number).edits[1].after).get(SIZE_KEY)
+
+
+@pytest.mark.parametrize(
+    ("gib", "size"), [((9, 2, 9), "268435456"), ((9, 4, 9), None), ((2, None, 2), None)]
+)
+def test_a_group_without_any_store_gets_files_for_its_smallest_disk(fleet, gib, size):
+    empty = {m: Facts(disk_bytes=n and n << 30) for m, n in zip(fleet, gib, strict=True)}
+    assert [future_size(empty, number) for number in range(3)] == [size] * 3
+
+
+@pytest.mark.parametrize("size", [None, "268435456"])
+def test_a_machine_gets_the_size_of_its_group_whatever_its_disk(fleet, size):
+    fleet = with_file(fleet, f"{SIZE_KEY}={size}\n" if size else "")
+    fleet = {machine: replace(facts, disk_bytes=1 << 30) for machine, facts in fleet.items()}
+    assert differences(fleet).lines() == []
+    fleet[next(iter(fleet))] = Facts(disk_bytes=1 << 30)
+    assert future_size(fleet) == size
+
+
+def test_later_bundles_have_the_size_that_apply_has_chosen(run, fleet):
+    wish, small = read_wish(PROD), dict.fromkeys(fleet, Facts(disk_bytes=2 << 30))
+    write_file_sizes(PROD, wish.plan, Survey([differences(small)], [], {}, [], []).file_sizes)
+    assert read_wish(PROD).digest == wish.digest
+    assert future_size(dict.fromkeys(fleet, Facts(disk_bytes=9 << 30))) is None  # all are new again
+    run("init", "found", "--recover", "prod/n1.bundle")
+    run("init", "prod", *HOSTS[1:], "d")
+    for bundle in "prod/n3.bundle", "found/n0.bundle":
+        assert values_in(unpack(Path(bundle))["broker.conf"])[SIZE_KEY] == "268435456"
+
+
+def test_a_machine_with_a_store_reports_no_disk(tmp_path, monkeypatch):
+    monkeypatch.setattr(on_machine.placing, "STATE", tmp_path)
+    assert on_machine._disk_bytes() > 0
+    (tmp_path / "broker/store/dledger-n0").mkdir(parents=True)
+    assert on_machine._disk_bytes() is None

@@ -3,8 +3,8 @@
     python start.py mqbroker /run/ledgermq/broker.conf
 
 Each variable SETTING_<key> becomes a line. This script adds what a template cannot know: the
-identity and addresses of a broker, and the credentials in a Secret. It uses only the standard
-library, so that it works with the image of any release.
+identity, addresses and file sizes of a broker, and the credentials in a Secret. It needs only the
+standard library, so that it works with the image of any release; only small volumes need more.
 """
 
 # ruff: noqa: INP001 (a script of the chart, in no package)
@@ -12,10 +12,13 @@ library, so that it works with the image of any release.
 import json
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 _PREFIX = "SETTING_"
 _PEER_PORT = 40911
+_SIZE_KEYS = ("mappedFileSizeCommitLog", "mapedFileSizeCommitLog")
+_UNITS = {"Mi": 1 << 20, "Gi": 1 << 30, "M": 10**6, "G": 10**9}
 # Each variable, its key in the Secret, and its key in the file.
 _INNER_CREDENTIALS = (
     ("SERVER_PASSWORD", "serverPassword", "innerClientAuthenticationCredentials"),
@@ -63,6 +66,37 @@ def _node_settings(port: str) -> dict[str, str]:
     return settings
 
 
+def _stored_file_bytes(store: str) -> int | None:
+    """Return the size of the log files with which the volume's store was created."""
+    for path in Path(store).glob("dledger-*/identity.json"):
+        with suppress(OSError, ValueError, LookupError, TypeError):  # the broker repairs that
+            return int(json.loads(path.read_bytes())["segmentBytes"])
+    return None
+
+
+def _size_settings(given: dict[str, str]) -> dict[str, str]:
+    """Return the sizes of the store's files; an empty volume gets those of the group's start."""
+    stored = _stored_file_bytes(given.get("storePathRootDir", ""))
+    volume = os.environ.get("FIRST_VOLUME_SIZE", "")
+    if given.keys() & _SIZE_KEYS or stored == _UNITS["Gi"] or not (stored or volume):
+        return {}
+    try:
+        from ledgermq.base import file_sizes  # noqa: PLC0415 (the image of 0.10.0 lacks it)
+    except ImportError:
+        if stored:
+            return {_SIZE_KEYS[0]: str(stored)}
+        sys.exit(
+            f"this image cannot choose the size of the log files for a volume of {volume}. Use the"
+            f" chart's version, or set {_SIZE_KEYS[0]} in broker.settings to the group's value"
+        )
+    if not stored:
+        number = volume.rstrip("MGi")
+        disk_bytes = int(float(number) * _UNITS[volume.removeprefix(number)])
+        # maxMessageSize may change later, and the result must not.
+        stored = file_sizes.fitting_file_bytes(disk_bytes, file_sizes.LARGEST_MESSAGE_BYTES)
+    return file_sizes.file_settings(stored)
+
+
 def _credential(variable: str, key: str) -> str:
     value = os.environ[variable]
     if not value or not value.isprintable():
@@ -92,7 +126,7 @@ def main(program: str, file: str) -> None:
     """Write `file`, and replace this process with `program`."""
     settings = {"bindAddress": "0.0.0.0"} | _given_settings() | _account_settings()
     if program == "mqbroker":
-        settings |= _node_settings(settings["listenPort"])
+        settings = _size_settings(settings) | settings | _node_settings(settings["listenPort"])
     lines = (f"{key}={value.translate(_ESCAPES)}\n" for key, value in settings.items())
     Path(file).touch(mode=0o600)
     Path(file).write_text("".join(lines), "utf-8")

@@ -33,6 +33,26 @@ Each group has ports of its own, so that groups with host ports can share machin
 {{- toJson $groups }}
 {{- end }}
 
+{{/*
+The size of a group's volumes at its creation, if files/start.py may choose smaller log files for it; else nothing. The claims keep it
+in an annotation, because they outlast the StatefulSet. `helm template` sees neither. Takes a list: the chart's context, and a group.
+*/}}
+{{- define "ledgermq.firstVolumeSize" -}}
+{{- $namespace := (first .).Release.Namespace }}
+{{- $group := last . }}
+{{- $claims := lookup "apps/v1" "StatefulSet" $namespace $group.name | dig "spec" "volumeClaimTemplates" list }}
+{{- range $ordinal := until (ternary 0 (int $group.values.replicas) (not (empty $claims))) }}
+  {{- with lookup "v1" "PersistentVolumeClaim" $namespace (printf "store-%s-%d" $group.name $ordinal) }}
+    {{- $claims = append $claims . }}
+  {{- end }}
+{{- end }}
+{{- if $claims }}
+  {{- dig "metadata" "annotations" "ledgermq/first-volume-size" "" (first $claims) }}
+{{- else if regexMatch "^([0-9.]+M|[0-4](\\.[0-9]+)?G)i?$" $group.values.storage.size }}
+  {{- $group.values.storage.size }}
+{{- end }}
+{{- end }}
+
 {{/* Rejects values that contradict each other, which values.schema.json cannot express. */}}
 {{- define "ledgermq.checkGroups" -}}
 {{- range concat (.Values.retiredGroups | default list) (keys (.Values.groupOverrides | default dict)) }}

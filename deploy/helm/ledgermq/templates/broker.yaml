@@ -2,7 +2,8 @@
 {{- include "ledgermq.checkExistingGroups" . }}
 {{- range $group := include "ledgermq.groups" . | fromJsonArray }}
 {{- $name := $group.name }}
-{{- $workload := dict "root" $ "name" $name "component" "broker" "values" $group.values "group" $group.id "port" $group.port }}
+{{- $firstSize := include "ledgermq.firstVolumeSize" (list $ $group) }}
+{{- $workload := dict "root" $ "name" $name "component" "broker" "values" $group.values "group" $group.id "port" $group.port "firstSize" $firstSize }}
 {{- /* With the protocol, the ports equal those of an EndpointSlice that the leader has created, so an upgrade finds no conflict. */}}
 {{- $ports := list (dict "name" "main" "port" $group.port "protocol" "TCP") (dict "name" "fast" "port" (sub $group.port 2) "protocol" "TCP") | toJson }}
 {{- $pods := include "ledgermq.pods" (include "ledgermq.brokerPod" $workload | fromYaml | merge (dict) $workload) }}
@@ -62,6 +63,10 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: store
+        {{- /* This template is immutable, and `helm template`, whose lookups are empty, cannot tell whether the group is new. */}}
+        {{- if and $firstSize (lookup "apps/v1" "StatefulSet" $.Release.Namespace "") }}
+        annotations: {ledgermq/first-volume-size: {{ quote $firstSize }}}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with $group.values.storage.className }}
@@ -101,6 +106,9 @@ env:
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   - {name: INITIAL_REPLICAS, value: {{ max .values.initialReplicas .values.listedReplicas | quote }}}
+  {{- with .firstSize }}
+  - {name: FIRST_VOLUME_SIZE, value: {{ quote . }}}
+  {{- end }}
   {{- if $movesAddress }}
   - {name: LEADER_SERVICE, value: {{ .name }}-leader}
   {{- end }}
