@@ -11,7 +11,7 @@ from ledgermq.client.result import SendStatus
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.send import LayoutChangedResponse
-from ledgermq.remoting.response_codes import MAY_BE_STORED
+from ledgermq.remoting.response_codes import MAY_BE_STORED, NOT_LEADER
 
 _NO_BUYER_ID, _NOT_IN_CURRENT_UNIT = 204, 205
 
@@ -38,9 +38,12 @@ _OTHER_BROKER_CODES = frozenset(
         _NOT_IN_CURRENT_UNIT,
     }
 )
-# The message may be in the log of a leader that has stepped down, and may still be committed.
-_MAYBE_STORED_CODES = frozenset({ResponseCode.SYSTEM_ERROR, ResponseCode.SERVICE_NOT_AVAILABLE})
-# Only these remarks report that it has reached a leader; the same codes also report a full disk.
+# With these codes, the message may be in the log of a leader that has stepped down, and may still
+# be committed. Only ledgermq's remarks tell whether that is so.
+AMBIGUOUS_CODES = frozenset({ResponseCode.SYSTEM_ERROR, ResponseCode.SERVICE_NOT_AVAILABLE})
+# The disk has no room, or the write has failed for that reason. Java's remarks have no colon here.
+_FULL_DISK = ("service not available now: ", "service not available: ")
+# These remarks report that the message has reached a leader; they may follow any other remark.
 _UNSURE_REMARK = re.compile(f"{MAY_BE_STORED}|may have been carried out")
 
 
@@ -79,6 +82,11 @@ class Failure(NamedTuple):
             return bool(_UNSURE_REMARK.search(self.error.remark))
         return self.maybe_stored
 
+    @property
+    def is_full_disk(self) -> bool:
+        """Whether the broker has refused the request because it has no room."""
+        return isinstance(self.error, BrokerRefused) and self.error.remark.startswith(_FULL_DISK)
+
 
 def classify_outcome(address: str, outcome: RemotingCommand | Exception) -> Failure | None:
     """Return the failure, or None if the outcome is a success."""
@@ -93,14 +101,18 @@ def classify_outcome(address: str, outcome: RemotingCommand | Exception) -> Fail
 
 
 def _classify_refusal(address: str, reply: RemotingCommand) -> Failure:
-    maybe_stored = reply.code in _MAYBE_STORED_CODES or MAY_BE_STORED in (reply.remark or "")
+    remark = reply.remark or ""
+    is_ambiguous = reply.code in AMBIGUOUS_CODES and not remark.startswith(
+        (NOT_LEADER, *_FULL_DISK)
+    )
+    maybe_stored = is_ambiguous or bool(_UNSURE_REMARK.search(remark))
     error = BrokerRefused(address, reply.code, reply.remark, maybe_stored=maybe_stored)
     step = Step.GIVE_UP
     if reply.code == ResponseCode.SYSTEM_BUSY:
         with suppress(PeerError):  # other causes have no such header
             return Failure(Step.NEW_LAYOUT, error, False, LayoutChangedResponse.of(reply).layout)
     if reply.code in FOLLOW_LEADER_CODES or (
-        reply.code == ResponseCode.SYSTEM_ERROR and _TEMPORARY_REMARK.search(reply.remark or "")
+        reply.code == ResponseCode.SYSTEM_ERROR and _TEMPORARY_REMARK.search(remark)
     ):
         step = Step.FOLLOW_LEADER
     elif reply.code in _OTHER_BROKER_CODES:

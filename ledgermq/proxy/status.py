@@ -108,7 +108,9 @@ def rejection_of(error: ClientError | Rejection) -> Rejection:
         return Rejection(code, error.remark or str(error))
     if isinstance(error, TopicNotFound):
         code = Code.TOPIC_NOT_FOUND
-    elif isinstance(error, NoLeader | SendTimeout | RequestFailed | NameServerUnreachable):
+    elif isinstance(error, NoLeader | RequestFailed | NameServerUnreachable) or (
+        isinstance(error, SendTimeout) and error.maybe_stored  # else brokers have refused it
+    ):
         code = Code.PROXY_TIMEOUT
     return Rejection(code, str(error))
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.proxy.clients import send_history
 from ledgermq.proxy.schema import pb
 from tests.support.brokers import behind_its_commits, pull_all
@@ -64,6 +65,31 @@ async def test_retry_after_a_timeout(tmp_path, monkeypatch, language):
         leader.requests.recent.__init__()
         assert await send(endpoint, b"late", language) == OK
         assert [m.body for m in await pull_all(endpoint.group, "T")] == [b"first", b"late", b"next"]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_unsure", [False, True], ids=["first call", "after an unsure call"])
+async def test_a_full_disk_stores_nothing_of_this_call(tmp_path, monkeypatch, is_unsure):
+    full = "service not available now: the broker's disk needs room"
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        await send(endpoint, b"first")
+        leader = await endpoint.group.leader()
+        if is_unsure:
+            deposed = PeerError(1, "the leader has stepped down: the message may be stored")
+            monkeypatch.setattr(leader.node, "_refuse_all", lambda *_: deposed)
+            assert await send(endpoint, b"x", timeout_ms=500) != OK
+        monkeypatch.setattr(leader.node, "_refuse_all", lambda *_: PeerError(14, full))
+        response = await endpoint.ask(
+            "SendMessage",
+            messages=[message("T", b"x", born_timestamp={"seconds": 1})],
+            client="JAVA",
+            headers={"x-mq-language": "JAVA"},
+            timeout_ms=1500,
+        )
+    assert full in response.status.message
+    assert response.status.code == (50400 if is_unsure else 50001)
+    assert ("may have been stored" if is_unsure else "was not stored") in response.status.message
 
 
 async def test_equal_sends_of_different_clients_are_all_stored(tmp_path):
