@@ -90,11 +90,14 @@ class NoLeader(ClientError):
             return Response("try again in a minute", status_code=503)
     """
 
-    def __init__(self, topic: str, waited_ms: int, detail: str, *, nameserver: str) -> None:
+    def __init__(
+        self, topic: str, waited_ms: int, detail: str, *, nameserver: str, next_step: str = ""
+    ) -> None:
         option = f"-n {shlex.quote(nameserver)}"
         super().__init__(
             f"no leader for topic {topic} within {waited_ms} ms: {detail}",
-            f"See which brokers run: mqadmin clusterList {option};"
+            next_step
+            or f"See which brokers run: mqadmin clusterList {option};"
             " a group needs a majority of its nodes to have a leader (BID 0), and their disks must"
             " not be full. If a leader runs, this machine may not reach its address (brokerIP1):"
             f" run mqadmin doctor {option} here. {RELAY_ADVICE}",

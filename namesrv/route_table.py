@@ -74,8 +74,8 @@ class RouteTable:
         self._needed: tuple[int, set[str]] = 0, set()
         # (topic, broker name) of the lite topics.
         self._lite: set[tuple[str, str]] = set()
-        # The lite topics of each group that has left, until it has a leader again.
-        self._left: dict[str, set[str]] = {}
+        # The topics of each group that has left, until it has a leader again; True for lite ones.
+        self._left: dict[str, dict[str, bool]] = {}
 
     # --- members ------------------------------------------------------------------------------
 
@@ -216,9 +216,9 @@ class RouteTable:
             if name not in self._topics[topic] and self._leader(name) is None
         }
 
-    def left_with(self, topic: str) -> list[str]:
-        """Return the groups that have left with a lite topic; no other group may create it."""
-        return sorted(name for name, topics in self._left.items() if topic in topics)
+    def left_with(self, topic: str) -> dict[str, bool]:
+        """Return the groups that have left with a topic, and whether it was a lite topic there."""
+        return {name: topics[topic] for name, topics in self._left.items() if topic in topics}
 
     def spread_lite_topics(self, broker_name: str) -> set[str]:
         """Return a group's lite topics that have other groups, to which their names could move."""
@@ -324,7 +324,7 @@ class RouteTable:
         A broker that still has the topic adds it again with its next changed registration.
         """
         for topics in self._left.values():
-            topics.discard(topic)
+            topics.pop(topic, None)
         queues = self._topics.get(topic, {})
         removed = [n for n in queues if not cluster or self._groups[n].cluster == cluster]
         for name in removed:
@@ -423,12 +423,13 @@ class RouteTable:
         group = self._groups[member.broker_name]
         del group.addrs[member.broker_id]
         if not group.addrs and member.broker_name != keep_group:
-            del self._groups[member.broker_name]
-            if lite := {topic for topic, name in self._lite if name == member.broker_name}:
-                self._left[member.broker_name] = lite
+            name = member.broker_name
+            del self._groups[name]
+            if own := {t: (t, name) in self._lite for t, at in self._topics.items() if name in at}:
+                self._left[name] = own
             if len(self._left) > _MAX_LEFT_GROUPS:
                 del self._left[next(iter(self._left))]
-            self._drop_topics(member.broker_name, lambda _: True)
+            self._drop_topics(name, lambda _: True)
 
     def _store_topics(self, reg: Registration, *, changed: bool) -> int:
         refused, broker_name = 0, reg.broker_name

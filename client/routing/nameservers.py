@@ -3,8 +3,9 @@
 import asyncio
 import os
 import random
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress
+from functools import partial
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
@@ -23,13 +24,14 @@ from ledgermq.client.errors import (
 )
 from ledgermq.client.sources import NAME_SERVERS_VARIABLE, Sources
 from ledgermq.remoting.bodies.lite import LEFT_NEXT_STEP, LEFT_WITH
+from ledgermq.remoting.bodies.route import GROUPS_DOWN
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.namesrv import RouteRequest
 from ledgermq.remoting.headers.relay import DIALLED_FIELD, RELAY_FIELD
 from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
 
-from .no_group import why_no_leader
+from .no_group import Cause, why_topics_are_unknown
 
 log = get_logger(__name__)
 
@@ -39,8 +41,8 @@ TEST_CLUSTERS: set[str] = set()
 _HURRY_S = 0.05
 # A server that was silent while another one answered is asked last for this long.
 _SILENT_MS = 10_000
-# Timeout of each request that looks for the cause of an error; the minimum applies at a deadline.
-_EXPLAIN_MIN_MS, _EXPLAIN_MAX_MS = 200, 1000
+# Timeout of each request that looks for the cause of an error.
+_EXPLAIN_MS = 1000
 
 
 # What `nameserver=` takes, see `Producer`.
@@ -75,8 +77,26 @@ def _reason(failure: LedgerMQError) -> str:
     return str(failure)
 
 
-class LiteTopicDown(TopicNotFound):
-    """All broker groups of a lite topic are down, and a send must not create it at another one."""
+class TopicDown(TopicNotFound):
+    """All broker groups of a topic are down; `detail` names them."""
+
+    def __init__(self, topic: str, detail: str) -> None:
+        super().__init__(topic, detail, LEFT_NEXT_STEP)
+        self.detail = detail
+
+
+class LiteTopicDown(TopicDown):
+    """The same for a lite topic, which a send must not create at another group."""
+
+
+def _missing(topic: str, address: str, reply: RemotingCommand) -> TopicNotFound:
+    """Return the error for a name server's response that it has no route."""
+    remark = reply.remark or f"unknown to {address}"
+    if reply.field(LEFT_WITH):
+        return LiteTopicDown(topic, remark)
+    if names := reply.field(GROUPS_DOWN):
+        return TopicDown(topic, f"all its broker groups are down: {', '.join(names.split())}")
+    return TopicNotFound(topic, remark)
 
 
 class NameServers:
@@ -190,7 +210,7 @@ class NameServers:
         first = (self._current + rotate) % len(addresses)
         order = sorted(addresses[first:] + addresses[:first], key=self._is_silent)
         failures: list[LedgerMQError] = []
-        missing = down = ""
+        missing: list[TopicNotFound] = []
         ext = RouteRequest(topic=topic, accept_standard_json_only=True).to_ext()
         silent = set(order)
         asked = ask_in_turn(
@@ -209,14 +229,14 @@ class NameServers:
                     if reply.code == ResponseCode.SUCCESS:
                         self._ask_last(silent.intersection(order[: order.index(address)]))
                         return reply.body
-                    missing = reply.remark or f"unknown to {address}"
-                    down = missing if reply.field(LEFT_WITH) else down
+                    missing.append(_missing(topic, address, reply))
                     limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S * len(silent))
         if missing:
             self._ask_last(silent)
-            if down:
-                raise LiteTopicDown(topic, down, LEFT_NEXT_STEP)
-            raise TopicNotFound(topic, missing)
+            # A name server that has restarted does not know which groups are down.
+            raise max(
+                missing, key=lambda e: isinstance(e, TopicDown) + isinstance(e, LiteTopicDown)
+            )
         is_refused = any(isinstance(failure, BrokerRefused) for failure in failures)
         reasons = "; ".join(map(_reason, failures))
         raise NameServerUnreachable(reasons, self.source, is_refused=is_refused)
@@ -227,18 +247,11 @@ class NameServers:
     def _is_silent(self, address: str) -> bool:
         return mono_ms() < self._silent_until_ms.get(address, 0)
 
-    async def explained(
-        self, missing: TopicNotFound, left_ms: int = _EXPLAIN_MAX_MS
-    ) -> TopicNotFound:
-        """Return the error for a missing topic, with the cause if no broker leads."""
-        deadline_ms = mono_ms() + left_ms
-
-        def ask(address: str, command: RemotingCommand) -> Awaitable[RemotingCommand]:
-            timeout_ms = min(max(deadline_ms - mono_ms(), _EXPLAIN_MIN_MS), _EXPLAIN_MAX_MS)
-            return self._transport.request(address, command, timeout_ms)
-
-        cause = await why_no_leader(ask, self.known[self._current % len(self.known)])
-        return TopicNotFound(missing.topic, *cause) if cause else missing
+    async def why_topics_are_unknown(self) -> Cause | None:
+        """Return why the name servers may lack an existing topic; None if they show no reason."""
+        ask = partial(self._transport.request, timeout_ms=_EXPLAIN_MS)
+        responding = [address for address in self.known if not self._is_silent(address)]
+        return await why_topics_are_unknown(ask, responding or self.known)
 
     async def _ask(self, address: str, ext: dict[str, str], timeout_ms: int) -> RemotingCommand:
         # A relay cannot see a port that was changed on the way to it.

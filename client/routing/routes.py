@@ -4,6 +4,7 @@ import asyncio
 import math
 import random
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
 from ledgermq.base.clock import mono_ms
@@ -16,13 +17,15 @@ from ledgermq.client.errors import (
     ClientClosed,
     ClientError,
     NameServerUnreachable,
+    NoLeader,
     TopicNotFound,
 )
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
 
-from .nameservers import LiteTopicDown, NameServers
+from .nameservers import LiteTopicDown, NameServers, TopicDown
+from .no_group import Cause
 from .route_table import TopicRoute
 
 # Queues per broker of an automatically created topic, unless the default topic has fewer.
@@ -32,6 +35,12 @@ POLL_FIRST_MS, POLL_MAX_MS = 50, 100
 # A broker registers an automatically created topic at the name servers only after it has replied to
 # the send. Retry a missing topic for this long: another client may just have created it.
 _NEW_TOPIC_WAIT_MS = 200
+# The interval of the requests for a topic that an outage may hide.
+_OUTAGE_POLL_MS = 200
+# After an outage, the topic's broker group may register so much later than the first one.
+_OTHER_GROUPS_MS = 3000
+# A request with less time than this may fail although the name servers work.
+_FETCH_MIN_MS = 200
 # A leader that has failed is avoided for this long if there is another one.
 _SUSPECT_MS = 200
 _FETCH_TIMEOUT_MS = 3000
@@ -80,6 +89,7 @@ class Routes:
         self._missing_ms: dict[str, int] = {}
         self._fetching: SharedTasks[tuple[str, bool], TopicRoute] = SharedTasks()
         self._polling: SharedTasks[tuple[str, str | None], None] = SharedTasks()
+        self._explaining: SharedTasks[None, Cause | None] = SharedTasks()
         self._polls: dict[tuple[str, str | None], _LeaderPoll] = {}
         self._suspects: dict[str, int] = {}
         self._silent: set[str] = set()
@@ -140,24 +150,55 @@ class Routes:
                 create topics automatically.
 
         Raises:
-            TopicNotFound: also if no broker leads within the timeout, and none can have topics.
+            TopicNotFound: the topic does not exist, or all groups of a lite topic stay down.
+            NoLeader: an outage that may hide the topic has outlasted the timeout.
             NameServerUnreachable: none responded within the timeout.
         """
         route = self._routes.get(topic)
         if route is not None and (create or not route.provisional):
             return route
         # A provisional route is cached, so this client has sent to the topic: it will exist soon.
-        retry_ms = timeout_ms if route is not None else min(timeout_ms, _NEW_TOPIC_WAIT_MS)
+        retry_ms = timeout_ms if route is not None else _NEW_TOPIC_WAIT_MS
         retry_until_ms, deadline_ms = mono_ms() + retry_ms, mono_ms() + timeout_ms
-        while True:
+        error: ClientError | None = None
+        cause: Cause | None = "the name servers lack it, and have not listed the brokers yet", ""
+        while error is None or mono_ms() < deadline_ms:
+            # The last request must follow the last look at the cluster: a leader may just register.
+            is_last = error is not None and mono_ms() >= retry_until_ms
+            left_ms = max(deadline_ms - mono_ms(), 1)
             try:
-                return await self.fetch(topic, max(deadline_ms - mono_ms(), 1), create=create)
+                return await self.fetch(topic, left_ms, create=create)
+            except NameServerUnreachable:
+                if error is None or left_ms > _FETCH_MIN_MS:
+                    raise
+                break
             except TopicNotFound as e:
-                if mono_ms() >= retry_until_ms:
-                    explained = await self.name_servers.explained(e, deadline_ms - mono_ms())
-                    if explained is e or mono_ms() >= deadline_ms:
-                        raise explained from None
-            await asyncio.sleep(POLL_FIRST_MS / 1000)
+                error = e
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(max(deadline_ms - mono_ms(), _FETCH_MIN_MS) / 1000):
+                        cause = await self._outage_behind(e)
+            if cause is None and is_last:
+                break
+            if cause is not None:
+                retry_until_ms = max(retry_until_ms, mono_ms() + _OTHER_GROUPS_MS)
+                if not isinstance(error, LiteTopicDown):
+                    names = self.name_servers.text
+                    problem, step = cause
+                    error = NoLeader(topic, timeout_ms, problem, nameserver=names, next_step=step)
+            pause_ms = POLL_FIRST_MS if cause is None else _OUTAGE_POLL_MS
+            await asyncio.sleep(min(pause_ms, deadline_ms - mono_ms()) / 1000)
+        raise error
+
+    async def _outage_behind(self, missing: TopicNotFound) -> Cause | None:
+        """Return why a topic may exist all the same; concurrent callers share the requests."""
+        if isinstance(missing, TopicDown):
+            return missing.detail, missing.next_step
+        if self._closed:
+            raise _closed()
+        task = self._explaining.running(None) or self._explaining.start(
+            None, self.name_servers.why_topics_are_unknown()
+        )
+        return await _await_shared(task)
 
     async def fetch(self, topic: str, timeout_ms: int, *, create: bool = False) -> TopicRoute:
         """Fetch the route now; while no name server runs, wait for one.
@@ -292,7 +333,7 @@ class Routes:
     async def close(self) -> None:
         """Cancel all requests and polls; later calls raise `ClientClosed`."""
         self._closed = True
-        tasks = [*self._polling.cancel(), *self._fetching.cancel()]
+        tasks = [*self._polling.cancel(), *self._fetching.cancel(), *self._explaining.cancel()]
         await gather(*tasks, return_exceptions=True)
 
     async def _poll(self, topic: str, broker_name: str | None) -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Producer, TopicNotFound
+from ledgermq import NoLeader, Producer
 from ledgermq.broker.group import supervisor
 from tests.integration.broker.registration.test_registrar import shown
 from tests.support import until
@@ -24,7 +24,7 @@ async def test_log_routes_and_client_errors_name_the_missing_node(
         await until(lambda: shown(server), what="a registration")
         assert 0 not in shown(server)
         async with Producer("pg", f"{host}:{server.port}") as producer:
-            with pytest.raises(TopicNotFound, match=sentence):
+            with pytest.raises(NoLeader, match=sentence):
                 await producer.send("T", b"x")
             await group.start("n2")
             leader = await group.leader()
