@@ -1,0 +1,163 @@
+"""An unconfirmed commit is repeated, and only the later messages of its key wait for it."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from ledgermq import Message, SendManyFailed, SendTimeout, TransactionProducer, sync
+from ledgermq.client.errors import BrokerRefused, ClientClosed
+from ledgermq.client.producer import calls, transaction_producer
+from tests.support import until
+from tests.support.brokers import Brokers, pull_all
+
+
+class Bank:
+    """A broker, and a producer whose commits fail while their ids are in `failing`."""
+
+    def __init__(self, group, where):
+        self.group, self.where = group, where
+        self.producer = TransactionProducer("PG", where, check=self.check)
+        self.failing, self.checked = set(), []
+
+    def check(self, message):
+        self.checked.append(message.body)
+        return message.msg_id not in self.failing or None
+
+    async def commit(self, body, key="k", *, fails=False, **options):
+        async with self.producer.begin("T", body, key=key, **options) as transaction:
+            if fails:
+                self.failing.add(transaction.msg_id)
+
+    async def stored(self):
+        return [message.body.decode() for message in await pull_all(self.group, "T")]
+
+    def waiting(self):
+        return sum(map(len, self.producer._turns.by_key.values()))
+
+
+@pytest.fixture
+async def bank(tmp_path, monkeypatch, request):
+    end = calls.ProducerCalls.end_transaction
+
+    async def end_or_fail(self, queue, header, timeout_ms):
+        if header.msg_id in bank.failing:
+            raise BrokerRefused("b:1", 14, "busy")
+        await end(self, queue, header, timeout_ms)
+
+    monkeypatch.setattr(calls.ProducerCalls, "end_transaction", end_or_fail)
+    monkeypatch.setattr(transaction_producer, "RENEW_MS", 50)
+    check_ms = getattr(request, "param", 600_000)
+    times = {"transaction_timeout_ms": check_ms, "transaction_check_interval_ms": check_ms}
+    async with Brokers(tmp_path, name_servers=1, **times) as group:
+        await group.create_topic("T")
+        bank = Bank(group, await group.name_server())
+        async with bank.producer:
+            yield bank
+
+
+LATER = {
+    "send": lambda bank: bank.producer.send("T", "2", key="k"),
+    "batch": lambda bank: bank.producer.send_batch("T", ["2"], key="k"),
+    "many": lambda bank: bank.producer.send_many("T", ["2"], key="k"),
+    "one-way": lambda bank: bank.producer.send_oneway("T", "2", key="k"),
+    "block": lambda bank: bank.commit("2"),
+}
+
+
+@pytest.mark.parametrize("later", LATER)
+async def test_only_the_later_messages_of_its_key_wait(bank, later):
+    await bank.commit("1", fails=True)
+    waiting = asyncio.create_task(LATER[later](bank))
+    await until(lambda: bank.waiting() == 2)
+    await bank.commit("other key", key="x")
+    await bank.producer.send("T", "no key")
+    bank.failing.clear()
+    await waiting
+    await bank.producer.send("T", "3", key="k")
+    assert await bank.stored() == ["other key", "no key", "1", "2", "3"]
+    assert not bank.waiting()
+
+
+async def test_sends_that_time_out_are_not_stored(bank):
+    await bank.commit("1", fails=True)
+    with pytest.raises(SendTimeout, match=r"not stored.*key 'k'"):
+        await bank.producer.send("T", "2", key="k", timeout=0.05)
+    series = [Message("T", b"3", key="k"), Message("T", b"other key", key="x")]
+    with pytest.raises(SendManyFailed) as caught:
+        await bank.producer.send_many("T", series, timeout=0.5)
+    assert not caught.value.maybe_stored
+    assert await bank.stored() == ["other key"]
+    assert bank.waiting() == 1
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("bank", [300], indirect=True)
+async def test_blocks_that_time_out_follow_in_order_despite_checks(bank):
+    await bank.commit("1", fails=True)
+    for body in "23":
+        await bank.commit(body, timeout=0.3)
+    await until(lambda: bank.checked.count(b"1") >= 3)
+    assert not await bank.stored()
+    bank.failing.clear()
+    await until(lambda: not bank.waiting())
+    assert await bank.stored() == ["1", "2", "3"]
+    assert not bank.producer._renewals
+
+
+async def test_blocks_without_a_commit_hold_nothing_back(bank):
+    with suppress(ValueError):
+        async with bank.producer.begin("T", "raises", key="k"):
+            raise ValueError
+    async with bank.producer.begin("T", "rolls back", key="k") as transaction:
+        bank.failing.add(transaction.msg_id)
+        transaction.rollback()
+    async with bank.producer.begin("T", "outer", key="k"):
+        await bank.commit("inner")
+    assert await bank.stored() == ["inner", "outer"]
+
+
+async def test_a_long_queue_of_commits_outlasts_their_timeout(bank, monkeypatch):
+    end = bank.producer._calls.end_transaction
+
+    async def end_slowly(*arguments):
+        await asyncio.sleep(0.04)
+        await end(*arguments)
+
+    monkeypatch.setattr(bank.producer._calls, "end_transaction", end_slowly)
+    await bank.producer.send("T", "0")
+    await asyncio.gather(*(bank.commit("x", timeout=0.4) for _ in range(15)))
+    assert len(await bank.stored()) == 16
+
+
+async def test_the_key_continues_when_the_commit_is_given_up(bank, monkeypatch, caplog):
+    monkeypatch.setattr(transaction_producer, "_MAX_RENEWED_MS", 100)
+    await bank.commit("1", fails=True)
+    await bank.producer.send("T", "2", key="k")
+    assert "has no confirmed commit" in caplog.text
+
+
+async def test_closing_ends_the_waits(bank, caplog):
+    await bank.commit("1", fails=True)
+    waiting = [asyncio.create_task(LATER[later](bank)) for later in ("block", "send", "many")]
+    await until(lambda: bank.waiting() == 4)
+    await bank.producer.close()
+    outcomes = await asyncio.gather(*waiting, return_exceptions=True)
+    assert list(map(type, outcomes)) == [type(None), ClientClosed, SendManyFailed]
+    assert caplog.text.count("has no confirmed commit") == 2
+    assert not await bank.stored()
+
+
+async def test_a_blocking_send_waits_too(bank):
+    def work():
+        with sync.TransactionProducer("PG", bank.where, check=bank.check) as producer:
+            producer.send("T", "0", key="k")
+            with producer.begin("T", "1", key="k") as transaction:
+                bank.failing.add(transaction.msg_id)
+            with pytest.raises(SendTimeout):
+                producer.send("T", "too early", key="k", timeout=0.05)
+            bank.failing.clear()
+            producer.send("T", "2", key="k")
+
+    await asyncio.to_thread(work)
+    assert await bank.stored() == ["0", "1", "2"]
