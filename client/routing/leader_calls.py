@@ -1,6 +1,6 @@
 """Requests to the leader of a queue's group, whichever node that is."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from msgspec.structs import replace
 
@@ -42,6 +42,7 @@ class LeaderCalls:
         body: bytes = b"",
         on_late: OnLate | None = None,
         on_attempt: Callable[[str, int], None] | None = None,
+        accept: Container[int] = (),
     ) -> RemotingCommand:
         """Send a request to the leader of the queue's group; if it is lost, to the next leader.
 
@@ -54,6 +55,7 @@ class LeaderCalls:
             timeout_ms: for all attempts.
             on_late: see `Connection.request`.
             on_attempt: gets the address and the opaque of each attempt, before it is sent.
+            accept: further response codes that are no errors.
 
         Raises:
             NoLeader, RequestFailed, BrokerRefused, TopicNotFound: see each.
@@ -74,7 +76,7 @@ class LeaderCalls:
                     on_attempt(address, command.opaque)
                 outcome = await self._request(address, command, left_ms, on_late)
                 failure = classify_outcome(address, outcome)
-                if failure is None and isinstance(outcome, RemotingCommand):
+                if isinstance(outcome, RemotingCommand) and (not failure or outcome.code in accept):
                     return outcome
                 if failure is not None:
                     if failure.step is not Step.FOLLOW_LEADER:
