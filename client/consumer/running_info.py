@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from itertools import dropwhile
 from types import FrameType
 
+from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.consumer import HandlerInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 
@@ -28,7 +29,7 @@ def queue_table(assignments: Iterable[Assignment]) -> dict[QueueKey, ProcessQueu
         if a.process_queue is None:
             continue
         first, last = a.process_queue.span or (0, 0)
-        table[_key(a)] = ProcessQueueInfo(
+        table[queue_key(a.queue)] = ProcessQueueInfo(
             commit_offset=a.process_queue.committable,
             cached_msg_min_offset=first,
             cached_msg_max_offset=last,
@@ -41,15 +42,15 @@ def queue_table(assignments: Iterable[Assignment]) -> dict[QueueKey, ProcessQueu
     return table
 
 
-def _key(assignment: Assignment) -> QueueKey:
-    name = assignment.queue
-    return QueueKey(topic=name.topic, broker_name=name.broker_name, queue_id=name.queue_id)
+def queue_key(queue: MessageQueue) -> QueueKey:
+    """Return a queue as brokers name it."""
+    return QueueKey(topic=queue.topic, broker_name=queue.broker_name, queue_id=queue.queue_id)
 
 
 def handler_info(received: Received, *, failed: bool = False) -> HandlerInfo:
     """Describe a message that the program has, or whose last delivery has `failed`."""
     return HandlerInfo(
-        queue=_key(received.assignment),
+        queue=queue_key(received.assignment.queue),
         offset=received.offset,
         failures=received.message.reconsume_times + failed,
     )
