@@ -22,6 +22,7 @@ from ledgermq.broker.retention.cleaning.cleaner import (
 )
 from ledgermq.broker.retention.parcels.history import Parcels
 from ledgermq.broker.retention.room.gauge import DiskGauge
+from ledgermq.broker.retention.room.neighbours import Neighbour
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.stats import BrokerStats
@@ -56,6 +57,9 @@ class EngineEvents:
         needed_offsets: returns the first offset that must not expire, for those queues of some
             topics that have one. It may raise a `PeerError`; then nothing expires for now.
         before_expiry: is awaited before a topic's queues get these first offsets, by queue id.
+        promised: returns the most bytes that the deliveries of all delayed and half messages so
+            far can add to the log.
+        neighbours: returns the logs of other broker groups, by device.
         before_write, on_drop: see `PendingAppends`.
     """
 
@@ -67,6 +71,8 @@ class EngineEvents:
     find_unread: FindUnread = hold_nothing
     needed_offsets: NeededOffsets = need_nothing
     before_expiry: BeforeExpiry = report_nothing
+    promised: Callable[[], int] = lambda: 0
+    neighbours: Callable[[], Mapping[int, Neighbour]] = dict
     before_write: BeforeWrite = lambda _staged: None
     on_drop: Callable[[PeerError], None] = ignore
 

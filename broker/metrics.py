@@ -230,7 +230,7 @@ class BrokerMetrics:
             figures.gauge(
                 "ledgermq_topic_held_bytes",
                 "Bytes of a topic's unread messages that refuse its sends, or soon will",
-                [({"topic": topic}, gauge.unread.sizes.get(topic, 0)) for topic in topics],
+                [({"topic": topic}, gauge.action.unread.sizes.get(topic, 0)) for topic in topics],
             )
         figures.gauge(
             "ledgermq_broker_ready",

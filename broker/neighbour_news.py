@@ -13,26 +13,31 @@ _PAUSE_MS: Final = 250
 
 
 class NeighbourNews:
-    """Registers early if this log or the other files have changed, or a topic is refused."""
+    """Registers early if this log or the other files have changed, or a topic is refused.
+
+    Attributes:
+        heard: the logs of other broker groups, by device.
+    """
 
     def __init__(self, gauge: DiskGauge, register: Callable[[], None]) -> None:
         self._gauge = gauge
         self._register = register
         self._figures, self._asked_ms = self._figures_now(), 0
-        gauge.listeners.append(self._measured)
+        self.heard: dict[int, neighbours.Neighbour] = {}
+        gauge.listen(self._measured)
 
     def report(self) -> str:
         """Return the text for a registration; only a node that decides about its log has one."""
         own = self._gauge.action.as_neighbour
-        return neighbours.encode(own, self._gauge.disks) if any(own) else ""
+        return neighbours.encode(own, self._gauge.room.disks) if any(own) else ""
 
     def hear(self, reports: str) -> None:
         """Take the response to a registration."""
-        self._gauge.neighbours = neighbours.decode(reports)
+        self.heard = neighbours.decode(reports)
 
     def _figures_now(self) -> list[int]:
         own = self._gauge.action.as_neighbour
-        return [*own, min(disk.space for disk in self._gauge.disks) if any(own) else 0]
+        return [*own, min(disk.space for disk in self._gauge.room.disks) if any(own) else 0]
 
     def _measured(self) -> None:
         gauge, figures, now_ms = self._gauge, self._figures_now(), clock.mono_ms()

@@ -288,5 +288,5 @@ class Coordinator(BrokerService):
         if deletion and not self._delivery.delayed.is_idle:
             await store_deletion(self.node, topic, deletion, self._delivery.rules.longest_delay_ms)
         # Otherwise they stay open, because the topic may still be restored.
-        if self.engine.gauge.unread.waiting.is_mostly_of(topic):
+        if self.engine.gauge.action.unread.waiting.is_mostly_of(topic):
             await self._delivery.transactions.roll_back(topic)

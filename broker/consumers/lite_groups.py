@@ -168,7 +168,7 @@ class LiteGroups(LeaderTask):
                 if mono_ms() > restored_ms:
                     self.subscribers.awaited.clear()
                     await self.trim_claims()
-                if self._node.gauge.takes(Append.NOTE):
+                if not self._node.gauge.refusal(Append.NOTE):
                     await self.sweep()
             took_ms = mono_ms() - start_ms
 

@@ -43,7 +43,7 @@ class LockLife:
                 self._left(group, member, has_ended=how is Departure.ENDED)
             case LeadershipChanged(ready=True):
                 groups = self._engine.metadata.groups
-                is_full = not self._engine.gauge.takes(Append.SEND)
+                is_full = bool(self._engine.gauge.refusal(Append.SEND))
                 self._locks.take_over(groups, mono_ms(), is_full=is_full)
             case LeadershipChanged():
                 self._locks.step_down()

@@ -229,7 +229,7 @@ class Follower:
                 for records in incoming.feed(pos, part):
                     await self._await_room(len(records), HEARTBEAT_S)
                     await self._slave.before_copy(records)
-                    if self._slave.gauge.staged_pos() < end:  # a write has failed meanwhile
+                    if self._slave.gauge.room.staged_pos < end:  # a write has failed meanwhile
                         raise ReplicationError(_FULL)
                     self._slave.copy(records)
                     end = START.unpack_from(records)[2] + len(records)

@@ -26,6 +26,10 @@ class Pacer:
         self._waiting: deque[tuple[float, OnDone, AppendResult]] = deque()
         self._timer: asyncio.TimerHandle | None = None
 
+    def limit(self, rate: float) -> None:
+        """Set the rate for the next responses."""
+        self.rate = rate
+
     def slowed(self, on_done: OnDone, size: int) -> OnDone:
         """Return the callback for sends of so many bytes."""
 

@@ -1,9 +1,7 @@
 """What a node asks about the room on its disks. `retention/room/gauge.py` has the answers."""
 
-from collections.abc import Collection
-from contextlib import AbstractContextManager
 from enum import IntEnum
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from .pacer import Pacer
 
@@ -24,32 +22,28 @@ class Append(IntEnum):
     SEND = 5
 
 
-class Gauge(Protocol):
-    """The part of `DiskGauge` that the appends of a node need; that class describes each member."""
+class Sends(NamedTuple):
+    """The sends to a topic, which its unread messages may have closed."""
 
-    closed: Collection[str]
+    topic: str
+
+
+class Pops(NamedTuple):
+    """The pops of a consumer group, and the renewals of its leases."""
+
+    group: str
+
+
+class Gauge(Protocol):
+    """The part of `DiskGauge` that a node needs; that class describes the attributes."""
+
+    closed: frozenset[str]
     step_bytes: float
     judged_pos: float
     pacer: Pacer
 
-    @property
-    def end_pos(self) -> int:
-        """The position after the end of the log."""
-
-    def takes(self, kind: Append) -> bool:
-        """Whether the disks have room for a kind of append."""
-
-    def refusal(self, kind: Append = ...) -> str | None:
-        """Why a kind of append is refused."""
-
-    def topic_refusal(self, topic: str) -> str | None:
-        """Why a topic takes no sends."""
-
-    def pop_refusal(self, group: str) -> str | None:
-        """Why a consumer group may not pop."""
-
-    def reserve(self) -> AbstractContextManager[None]:
-        """A context without `refusal`."""
+    def refusal(self, wanted: Append | Sends | Pops = ...) -> str | None:
+        """Return why the disks refuse these appends; None if they take them."""
 
     def judge(self) -> None:
-        """Decide which appends the disks take."""
+        """Decide again which appends the disks take."""

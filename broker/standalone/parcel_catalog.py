@@ -75,7 +75,7 @@ class StandaloneCatalog(Catalog):
         if self._losses and self.has_damage and self._note_pos < pos and self.queues():
             now_ms, (done, on_done) = node.records.store_ms(), awaited()
             note = OutgoingRecord(*PARCEL_QUEUE, _HOLE_NOTE, b"", 0, 0, now_ms, bytes(8))
-            with node.gauge.reserve():
+            with node.reserve():
                 node.append_all([note], on_done, is_send=False)
             await done
             await self.scan()

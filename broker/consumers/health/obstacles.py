@@ -78,7 +78,7 @@ class Obstacles:
     ) -> dict[tuple[str, int], Obstacle]:
         """Return the obstacles of stalled queues, by their places."""
         found, cuts = {}, {}
-        is_short = not self._gauge.takes(Append.SEND)
+        is_short = bool(self._gauge.refusal(Append.SEND))
         disk = f"{self._gauge.use.ratio:.0%} of the disk is used" if is_short else ""
         for queue in queues:
             await budget.pause()

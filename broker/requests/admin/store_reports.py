@@ -20,8 +20,8 @@ async def store_reports(
     """The present reports of this node."""
     engine = broker.engine
     found = {
-        StoreKind.FAILED_APPEND: engine.gauge.failed_append,
-        StoreKind.UNFREED_SPACE: engine.gauge.futile_removal,
+        StoreKind.FAILED_APPEND: engine.gauge.status.failed_append,
+        StoreKind.UNFREED_SPACE: engine.gauge.status.futile_removal,
         **engine.lost_records(),
     }
     with suppress(OSError):  # an operator is removing them

@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.retention.room.floors import last_bytes
 from ledgermq.broker.retention.room.gauge import DiskGauge
 from ledgermq.dledger.host import Host, finish_in_thread
 
@@ -19,7 +20,7 @@ _BLOCK_BYTES: Final = 1 << 20
 
 
 class SpareFile:
-    """Exists once the log has a file to remove."""
+    """The file exists once the log has a file to remove; `size` is 0 until then."""
 
     def __init__(self, config: BrokerConfig, host: Host, gauge: DiskGauge) -> None:
         self._host = host
@@ -28,24 +29,27 @@ class SpareFile:
         # A Java broker refuses a standalone commitlog whose folder has another file.
         own_folder = config.store_path_dledger_commit_log if config.in_group else None
         self._path = (own_folder or config.store_path_root_dir) / "spare"
-        self._has_failed = False
-        gauge.listeners.append(self._measured)
+        self.size, self._has_failed = 0, False
+        gauge.listen(self._measured)
 
     def _measured(self) -> None:
         if self.is_needed or (self._is_due and not self._has_failed):
             self._gauge.hurry()
 
     @property
+    def _wanted_bytes(self) -> int:
+        return last_bytes(self._gauge.use.size, self._file_bytes)
+
+    @property
     def _is_due(self) -> bool:
         gauge = self._gauge
-        has_room = gauge.use.free - gauge.last_bytes > gauge.limits.copies
-        return not gauge.spare_bytes and gauge.log_bytes > self._file_bytes and has_room
+        has_room = gauge.use.free - self._wanted_bytes > gauge.limits.copies
+        return not self.size and has_room and gauge.room.log_bytes > self._file_bytes
 
     @property
     def is_needed(self) -> bool:
         """Whether the disk has less room than the file would free."""
-        gauge = self._gauge
-        return gauge.use.free < min(gauge.limits.full, gauge.last_bytes)
+        return self._gauge.use.free < min(self._gauge.limits.full, self._wanted_bytes)
 
     def release(self) -> None:
         """Delete the file; call it only if the rules allow the removal of a log file."""
@@ -53,16 +57,16 @@ class SpareFile:
             if self._host.disk.exists(self._path):
                 self._host.disk.remove(self._path)
                 log.warning("the disk has no room: %s is deleted to make some", self._path)
-        self._gauge.spare_bytes = 0
+        self.size = 0
 
     async def renew(self) -> None:
         """Write the file if it is missing or incomplete, and the disk has room."""
         if not self._is_due:
             return
-        thread, size = self._host.threads(1, "spare"), self._gauge.last_bytes
+        thread, size = self._host.threads(1, "spare"), self._wanted_bytes
         try:
             await finish_in_thread(thread, self._write, size)
-            self._gauge.spare_bytes, self._has_failed = size, False
+            self.size, self._has_failed = size, False
             self._gauge.measure()
         except OSError as e:
             if not self._has_failed:

@@ -13,7 +13,7 @@ from typing import Protocol, override
 
 from ledgermq.base.tasks import cancel_all, start_task
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.retention.room.gauge import DiskGauge, ReadDisks
+from ledgermq.broker.retention.room.gauge import ReadDisks, Sources
 from ledgermq.broker.retention.room.policy import LogFile
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments, translated_error
@@ -72,7 +72,7 @@ class StandaloneCleaner(Cleaner):
         host: Host,
         *,
         read_disks: ReadDisks,
-        log_bounds: Callable[[], tuple[int, int]],
+        sources: Sources,
         dispatched: Callable[[], int],
         save_soon: Callable[[], None],
         on_begin_moved: Callable[[int], None],
@@ -94,7 +94,6 @@ class StandaloneCleaner(Cleaner):
             commit_log: the log.
             host: clocks.
             read_disks: returns the use of the disks.
-            log_bounds: see `DiskGauge`.
             dispatched: returns the position up to which records are in the queues; files with later
                 records stay.
             save_soon: lets that position advance.
@@ -113,14 +112,15 @@ class StandaloneCleaner(Cleaner):
         super().__init__(
             config,
             host,
-            DiskGauge(config, read_disks, log_bounds, host.mono_ms),
+            sources,
             AgeClock(host.wall_ms, host.mono_ms, last_store_ms),
+            files=commit_log.segments,
+            read_disks=read_disks,
             find_unread=find_unread,
             before_removal=before_removal,
             hour=lambda: hour_of(host.wall_ms()),
         )
-        self.gauge.watch(commit_log.segments)
-        self.gauge.listeners.append(self._measured)
+        self.gauge.listen(self._measured)
         self._log = commit_log
         self._dispatched = dispatched
         self._save_soon = save_soon
@@ -154,7 +154,7 @@ class StandaloneCleaner(Cleaner):
             await self._on_parcels()
 
     def _measured(self) -> None:
-        if any(margin < gap for margin, gap in self.gauge.margins()):
+        if any(margin < gap for margin, gap in self.gauge.room.margins()):
             self.gauge.hurry()
 
     async def close(self) -> None:

@@ -1,78 +1,136 @@
-"""Which appends a filling disk takes. No I/O.
+"""Says whether a broker's disks take an append, and why they refuse it. No I/O."""
 
-A full disk recovers only through appends, so it stops those first that help least. Acks, offsets,
-deletions and elections are never stopped. The *working room* is the most that must be copied before
-the oldest log file can go. Each limit is the greater one of a part of the disk and a multiple of
-that room, so the copies always fit.
-"""
+from collections.abc import Collection
+from typing import Final, NamedTuple, Self
 
-from typing import Final, NamedTuple
+from ledgermq.broker.log.room import Append, Pops, Sends
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, DLQ_PREFIX, HALF_TOPIC, HOLD_UNREAD
 
-from ledgermq.broker.log.room import Append
+from .floors import RETRY_MARGIN, Demands
+from .free_room import Room
+from .holds import refusal_text
+from .limits import DiskLimits, DiskUse, full_text
 
-from .disks import Disk
-
-# The limits of `last_bytes`.
-_LAST_SHARE, _MIN_LAST_BYTES, _MAX_LAST_BYTES = 1 / 256, 16 << 10, 64 << 20
-# Files are removed when less than this multiple of the working room is free.
-CLEANING_ROOM: Final = 17 / 8
-# What a message adds to the log when it is popped and acknowledged alone.
-NOTE_BYTES: Final = 1024
-# The limits of a parcel. The end of a file stays empty if the next parcel does not fit there.
-PARCEL_SHARE: Final = 1 / 32
-# The headers of smaller parcels would let each carried file grow by a tenth.
-_MIN_PARCEL_BYTES, _MAX_PARCEL_BYTES = 4 << 10, 2 << 20
+REFUSED: Final = "service not available now: "
 
 
-class Demands(NamedTuple):
-    """What the last decision of the policy asks of the disks.
+class Retries(NamedTuple):
+    """So many bytes of a consumer group's retries or dead letters.
 
     Attributes:
-        work: the working room, in bytes.
-        reserved: further bytes that sends must leave.
-        is_rationed: the oldest file must go, so notes must leave room for that.
-        growth: what carrying all unread messages adds to the log. Sends and copies must leave it.
-        is_jammed: waiting messages fill the log, and no file can go. Only their deliveries make a
-            removal worth its copies, so they get the room of notes.
+        topics: the topics that get further unread bytes; the copy of a retry only replaces it.
+        source: the topic whose messages are retried. If it is closed, the retries must leave room
+            for the sends to other topics.
+        may_stall: `StalledPops` can deliver the messages again without these copies.
+        is_held: neither the group nor the topic has `hold.unread=false`.
+        is_rescue: the file of the originals is removed next, so `Room.for_copies` is their limit.
     """
 
-    work: int = 0
-    reserved: int = 0
-    is_rationed: bool = False
-    growth: int = 0
-    is_jammed: bool = False
+    group: str
+    size: int = 0
+    topics: Collection[str] = ()
+    source: str = ""
+    may_stall: bool = False
+    is_held: bool = True
+    is_rescue: bool = False
 
 
-def last_bytes(size: int, file_bytes: int) -> int:
-    """Return the room for an election, the deletion of a group and the removal of a file."""
-    return min(max(int(size * _LAST_SHARE), _MIN_LAST_BYTES), file_bytes, _MAX_LAST_BYTES)
+class Admission(NamedTuple):
+    """A leader takes only the appends that its own disk and those of a majority take.
+
+    Attributes:
+        use: the use of this node's disk.
+        highest: the highest kind of append that is taken.
+        reason: why the higher kinds are refused; None if sends are taken.
+    """
+
+    room: Room
+    use: DiskUse
+    highest: Append = Append.SEND
+    reason: str | None = None
+
+    @classmethod
+    def of(cls, room: Room, use: DiskUse) -> Self:
+        """Return the admission that follows from the room, and from the decision in it."""
+        highest, own = room.highest()
+        reason = None if highest is Append.SEND else _reason(room, use, is_own=own < Append.SEND)
+        return cls(room, use, highest, reason)
+
+    def refusal(self, wanted: Append | Sends | Pops | Retries = Append.SEND) -> str | None:
+        """Return why the disks refuse these appends; None if they take them."""
+        match wanted:
+            case Append():
+                return None if wanted <= self.highest else self.reason
+            case Sends(topic):
+                return self._of_topic(topic) or self.reason
+            case Pops(group):
+                helpers = self.room.action.unread.helpers
+                # The helper "" stands for a topic that nobody has read yet. Any group's pop may
+                # free the file of such a topic.
+                kind = Append.RELEASE if "" in helpers else Append.NOTE
+                return self.refusal(Append.RESCUE if group in helpers else kind)
+            case Retries():
+                reason = None if wanted.is_held else self._of_unheld(wanted.size)
+                return reason if reason or wanted.is_rescue else self._of_retries(wanted)
+
+    def _of_topic(self, topic: str) -> str | None:
+        closed, unread = self.room.action.closed, self.room.action.unread
+        if topic not in closed:
+            return None
+        if self.reason and self.room.is_crowded:
+            return self.reason
+        if topic == HALF_TOPIC and CHECK_MAX_TIME_TOPIC in closed:
+            topic = CHECK_MAX_TIME_TOPIC
+        return REFUSED + refusal_text(unread, topic, self.room.config.broker_cluster_name, closed)
+
+    def _of_retries(self, retries: Retries) -> str | None:
+        """A worker that fails makes copies without end, so retries must leave the working room.
+
+        The exception is a helper whose copies are the only way to free the oldest file: this node
+        cannot carry, or no disk has the working room and the messages cannot stall.
+        """
+        room, action, size, topics = self.room, self.room.action, retries.size, retries.topics
+        work, is_helper = room.demands.work, retries.group in action.unread.helpers
+        can_carry = action.carries and 0 < work <= room.slack(Append.RESCUE)
+        is_closed = retries.source in action.closed
+        if can_carry and is_closed and room.slack() < size + work * RETRY_MARGIN:
+            return self._of_topic(retries.source)
+        has_other_way = action.carries and (retries.may_stall or 0 < work <= max(room.for_work()))
+        is_only_way = is_helper and not has_other_way
+        demands = Demands() if is_only_way else room.demands
+        kind = Append.RELEASE if is_helper else Append.COPY
+        # Parcels in transit are not free here: the removal that frees them may need copies first.
+        left = min(room.slack(Append.RESCUE), room.for_copies()) - demands.work - demands.growth
+        if min(left - demands.work * RETRY_MARGIN, room.slack(kind)) < size:
+            return self.reason or _reason(room, self.use, is_own=True)
+        if is_helper:
+            topics = [t for t in topics if not (is_only_way or t.startswith(DLQ_PREFIX))]
+        return self.refusal(kind) or next(filter(None, map(self._of_topic, topics)), None)
+
+    def _of_unheld(self, size: int) -> str | None:
+        """Such retries never close their topic, so they could take the room of all sends."""
+        room, (_, gap) = self.room, self.room.margins()[0]
+        is_removing = room.config.clean_file_forcibly_enable and room.action.demands.is_rationed
+        if is_removing and room.slack() - size < gap / 2:
+            return f"{REFUSED}retries with {HOLD_UNREAD}=false wait while the disk needs room"
+        return None
 
 
-def parcel_bytes(file_bytes: int) -> int:
-    """Return the size at which a parcel is complete."""
-    wanted = max(int(file_bytes * PARCEL_SHARE), min(_MIN_PARCEL_BYTES, file_bytes // 8))
-    return min(_MAX_PARCEL_BYTES, wanted)
-
-
-def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]:
-    """Return the free bytes that each kind needs; the percentages are those of the defaults."""
-    limits, work, last = disk.limits, demands.work, last_bytes(disk.size, file_bytes)
-    kept = last / 2 if work else 0  # copies leave it too
-    rationed = max(limits.copies + last, kept + work * 9 / 8)
-    notes = rationed if demands.is_rationed else 0
-    sends = max(limits.full + demands.reserved, kept + work * 11 / 8)
-    copies = max((3 * limits.copies + limits.full) / 4, kept + work * 10 / 8)
-    if demands.is_jammed:
-        copies = min(rationed, copies)
-    return {
-        Append.SEND: sends + demands.growth,  # 10%
-        Append.COPY: copies + demands.growth,  # 4%
-        Append.NOTE: max(notes, last / 2),  # 2%
-        Append.RELEASE: max(notes and limits.copies / 2, last / 2),  # 1%
-        Append.RESCUE: last / 2,
-    }
-
-
-def highest_taken(free: float, needed: dict[Append, float]) -> Append:
-    """Return the highest kind that a disk takes; `needed` is a result of `floors`."""
-    return next((kind for kind, floor in needed.items() if free >= floor), Append.RECOVERY)
+def _reason(room: Room, use: DiskUse, *, is_own: bool) -> str:
+    """Return why no topic takes sends; `is_own`: this node's disk lacks the room."""
+    config, action, unread = room.config, room.action, room.action.unread
+    topic = unread.largest(action.closed or [hold.topic for hold in action.blocking])
+    if topic and not room.is_crowded:
+        return REFUSED + refusal_text(unread, topic, config.broker_cluster_name)
+    if is_own and use.free < DiskLimits.of(config, use).full:
+        return REFUSED + full_text(config, use)
+    if is_own:
+        return (
+            f"{REFUSED}the broker's disk is {use.ratio:.1%} full, and the rest is reserved for the"
+            " copies of unread and delayed messages. Let their consumers work, or free some"
+            " space there"
+        )
+    return (
+        f"{REFUSED}the disk of a follower that the majority needs is full. Free some space there,"
+        " or start the other nodes; see mqadmin doctor"
+    )

@@ -96,6 +96,6 @@ def without_other_files(disks: Sequence[Disk]) -> list[Disk]:
     return found
 
 
-def of_majority(values: Sequence[float], quorum: int) -> float:
+def of_majority[T: float](values: Sequence[T], quorum: int) -> T:
     """Return the value that a majority reaches; the lowest one if fewer nodes respond."""
     return sorted(values, reverse=True)[:quorum][-1]

@@ -31,13 +31,15 @@ _NAMED_HOLDERS: Final = 3
 class Strength(IntEnum):
     """How firmly messages are held."""
 
-    # Read messages that a new consumer group or a reset asks for again: while the disk has room.
+    # Read messages that a new consumer group or a reset asks for again. They stay only while the
+    # disk has room.
     AGAIN = 0
-    # Dead letters, and a topic that no program has read yet: also by a node that carries.
+    # Dead letters, and a topic that no program has read yet. When the disk needs room, a node that
+    # carries keeps them, and other nodes remove them.
     UNCLAIMED = 1
-    # A consumer group's backlog: also by a node that cannot carry.
+    # A consumer group's backlog. A node that cannot carry keeps its files, and refuses sends.
     BACKLOG = 2
-    # What `keep.unread.for` keeps: at any age.
+    # The messages of a topic with `keep.unread.for`. They stay at any age.
     KEPT = 3
 
 
@@ -64,7 +66,7 @@ class Hold(NamedTuple):
 
     Attributes:
         pos: the log position of the oldest one, or of its parcel.
-        young_pos: the same, without those that may go when a disk needs room.
+        young_pos: the position of the oldest one that must stay when a disk needs room.
         number: how many they are.
         groups: the unread messages of each consumer group that holds some.
         ways_out: that of each of these groups.
@@ -83,13 +85,26 @@ class WaitingShare(NamedTuple):
     """The estimated bytes of a topic's delayed messages, or of a producer group's transactions.
 
     Attributes:
-        is_system: a deletion of the topic ends only these messages.
+        is_system: it is a system topic, so `deleteTopic` ends only these messages.
     """
 
     topic: str
     producer_group: str | None
     size: int
     is_system: bool = False
+
+
+class Sample(NamedTuple):
+    """What a sample of the waiting messages shows.
+
+    Attributes:
+        size: the bytes from which it is drawn: `Waiting.size` without future end markers.
+        discarded, largest: see `Waiting`.
+    """
+
+    size: int
+    discarded: int
+    largest: WaitingShare | None
 
 
 class Waiting(NamedTuple):
@@ -100,9 +115,9 @@ class Waiting(NamedTuple):
         deliveries: the bytes of the copies that bring them to their topics.
         discarded: the estimated bytes of further delayed messages, which a deletion or a skip has
             given up. Unless it is 0, such messages get no copy when the disk needs room.
-        largest: who has most of them. Like `discarded`, it is known only if they fill much of a
-            disk, or if tools name them.
+        largest: the topic that has most of the bytes.
         growth: the part of `size` that the log gets only with the first copies of half messages.
+        sample: a survey fills only this field; `decide` takes `discarded` and `largest` from it.
     """
 
     number: int = 0
@@ -111,6 +126,7 @@ class Waiting(NamedTuple):
     discarded: int = 0
     largest: WaitingShare | None = None
     growth: int = 0
+    sample: Sample | None = None
 
     def is_mostly_of(self, topic: str) -> bool:
         """Whether a refusal would name this topic."""
@@ -123,13 +139,14 @@ class Unread(NamedTuple):
     Attributes:
         sizes: by topic, the bytes of the held messages that must outlast their files.
         firsts: by topic and queue id, the offset of the first of them.
-        unkept_pos: the messages before this position are not among them, unless parcels have them.
-        helpers: the consumer groups that hold messages before `Scope.oldest_pos`.
-        overdue: by queue, the offset after its first messages if their retries have found no
-            room. They get these copies instead of a parcel when their file goes.
+        unkept_pos: the local messages before this position need no parcel; see `Scope`.
+        helpers: the consumer groups that hold messages in the oldest file. An `Action` has them
+            only while that file is blocked.
+        overdue: by queue, the offset after the popped messages whose retries have found no room.
+            When their file is removed, they are copied to their retry topic instead of a parcel.
         unheld_bytes: the size of the popped messages that hold nothing. They get such copies too.
-        unheld: by queue, the offset of the first of these messages if a parcel has it.
-        growth: the part of `sizes` that the log gets only with the first parcels of these messages.
+        unheld: by queue, the offset of the first of those messages if a parcel has it.
+        growth: the part of `sizes` that the log gets only when the messages are first carried.
     """
 
     holds: Sequence[Hold] = ()
@@ -143,21 +160,28 @@ class Unread(NamedTuple):
     unheld: Mapping[tuple[str, int], int] = {}
     growth: int = 0
 
+    def largest(self, topics: Collection[str]) -> str:
+        """Return the one of these topics that has the most unread bytes; "" without any."""
+        return max(sorted(topics), key=lambda topic: self.sizes.get(topic, 0), default="")
+
 
 class Scope(NamedTuple):
-    """What a survey looks for.
+    """What a survey looks for. It follows from measurements, never from a decision.
 
     Attributes:
         unkept_pos: the archive has the local messages before this position.
         young_pos, old_ms: messages before this position, or with a store time up to this one, may
             go when a disk needs room.
-        oldest_pos: the end of the oldest file, if it cannot go until it is read; else 0.
+        oldest_pos: the end of the oldest file.
+        room: the least room that the log can have. Waiting messages that are far from filling it
+            need no sample.
     """
 
     unkept_pos: int = 0
     young_pos: int = 0
     old_ms: float = -math.inf
     oldest_pos: int = 0
+    room: float = 0
 
 
 def held_text(unread: Unread, hold: Hold, number: int) -> str:

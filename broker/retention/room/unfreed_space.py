@@ -51,7 +51,3 @@ class UnfreedSpace:
         self.is_futile = now_ms - self._since_ms >= FREED_WITHIN_MS
         if now_ms >= self._returned_ms:
             self.clear()
-
-    def still_needed(self, excess: int) -> int:
-        """Return how many of the bytes that the disk lacks are to be removed now."""
-        return 0 if self.is_futile else max(excess - self.size, 0)

@@ -272,6 +272,6 @@ class Carrying:
             return f"no leader; used and other bytes: {disks}"
         gauge = leader.replica.gauge
         return (
-            f"{leader.name}: {gauge.any_refusal}; used and other bytes: {disks}; {gauge.action};"
-            f" {gauge.unread}; {gauge.disks}"
+            f"{leader.name}: {gauge.status.refusal}; used and other bytes: {disks}; {gauge.action};"
+            f" {gauge.action.unread}; {gauge.room.disks}"
         )

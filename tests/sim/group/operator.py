@@ -128,7 +128,7 @@ class Operator:
             return False
         for member in full:
             gauge = member.replica.gauge  # `doctor` shows both texts
-            advice = f"{gauge.refusal()}; {gauge.failed_append}".lower()
+            advice = f"{gauge.refusal()}; {gauge.status.failed_append}".lower()
             require("free some" in advice, "errors_name_a_repair", f"{member.name}: {advice}")
             if member in small:
                 member.disk_bytes = 2 * longest

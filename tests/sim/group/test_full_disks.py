@@ -93,7 +93,7 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
 
         def is_refused() -> bool:
             leader = group.leader()
-            return not leader or bool(leader.replica.gauge.any_refusal)
+            return not leader or bool(leader.replica.gauge.status.refusal)
 
         async def send() -> bool:
             sent = traffic._producer._message(to, size)
@@ -112,7 +112,7 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
             group.leader().call(group.leader().replica.node.commit_offset, *to[:2], LAST_USE_ID, 1)
             while not is_closed():  # meanwhile the backlog is carried, which only slows the sends
                 await send()
-                assert is_closed() or not is_refused(), group.leader().replica.gauge.any_refusal
+                assert is_closed() or not is_refused(), group.leader().replica.gauge.status.refusal
 
         def is_closed() -> bool:
             return bool(group.leader()) and to.topic in group.leader().replica.gauge.closed
@@ -134,12 +134,12 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
                 run.recover()
             commit(step)
             world.run(210 * MS)
-        assert group.leader().replica.gauge.takes(Append.RESCUE)
+        assert not group.leader().replica.gauge.refusal(Append.RESCUE)
         # A message takes fewer bytes in a parcel, so the topic may accept some more.
         unread = len(group.deliveries.missing())
         assert world.run_until(traffic._spawn(top_up()).done, 30 * S)
         assert len(group.deliveries.missing()) < 1.25 * unread
-        assert f"consumer group {to.group} holds" in group.leader().replica.gauge.any_refusal
+        assert f"consumer group {to.group} holds" in group.leader().replica.gauge.status.refusal
         if way == "read":
             consumer.is_draining = True
             traffic._spawn(consumer.run())

@@ -209,7 +209,7 @@ class Traffic:
 
     def _has_room(self) -> bool:
         leader = self._group.leader()
-        return not (leader and leader.replica and leader.replica.gauge.any_refusal)
+        return not (leader and leader.replica and leader.replica.gauge.status.refusal)
 
     def _disk_ratio(self) -> float:
         """Return the share of the leader's disk that its log takes, or of the fullest disk."""

@@ -140,7 +140,7 @@ class RemovedMessages:
         engine, file_bytes = self._engine, self._config.mapped_file_size_commit_log
         if engine.gauge.state is DiskState.FINE or not self._config.clean_file_forcibly_enable:
             return []
-        pos = engine.begin_pos + max(int(engine.gauge.log_bytes * OLDEST_SHARE), file_bytes)
+        pos = engine.begin_pos + max(int(engine.gauge.room.log_bytes * OLDEST_SHARE), file_bytes)
         if pos > engine.end_pos or engine.reader.archive_keeps(pos):
             return []
         if not group_holds(engine.node, group):

@@ -94,10 +94,7 @@ class HoldSurvey:
             PeerError: this leader does not know the popped or the delayed messages.
         """
         self._sizes.begin_survey()
-        waiting = Waiting()
         if not self._config.is_slave:
-            queues = await waiting_queues()
-            waiting = await survey_waiting(self._config, self._engine, self._sizes, queues)
             await self._popped.ready()
         interruptions = self._popped.interruptions
         await self._backlogs.prepare()
@@ -115,6 +112,9 @@ class HoldSurvey:
         unread = await self._add_up(by_queue, scope._replace(unkept_pos=unkept_pos))
         unread = await self._with_unheld_pops(unread)
         overdue = await self._overdue(unread, by_queue)
+        queues = () if self._config.is_slave else await waiting_queues()
+        room = scope.room - sum(unread.sizes.values())
+        waiting = await survey_waiting(self._config, self._engine, self._sizes, queues, room)
         if self._popped.interruptions != interruptions:
             raise not_leader()
         return unread._replace(waiting=waiting, overdue=overdue)
@@ -255,7 +255,10 @@ class HoldSurvey:
         """Return a cause for each topic in which a group's hold refuses sends, or will soon."""
         gauge, found = self._engine.gauge, []
         for hold in (one for one in gauge.action.warnings if _is_named(one, group)):
-            way_out, held = hold.ways_out[group], held_text(gauge.unread, hold, hold.groups[group])
+            way_out, held = (
+                hold.ways_out[group],
+                held_text(gauge.action.unread, hold, hold.groups[group]),
+            )
             detail = f"it holds {held} on {self._config.broker_name}, whose leader's disk is"
             detail += f" {gauge.use.ratio:.0%} full"
             detail += "; sends are refused" * (hold.topic in gauge.closed)
@@ -272,7 +275,10 @@ class HoldSurvey:
         """Return the bytes of those holds, for Prometheus."""
         gauge = self._engine.gauge
         return [
-            ({"consumer_group": group, "topic": hold.topic}, held_bytes(gauge.unread, hold, number))
+            (
+                {"consumer_group": group, "topic": hold.topic},
+                held_bytes(gauge.action.unread, hold, number),
+            )
             for hold in gauge.action.warnings
             for group, number in hold.groups.items()
             if _is_named(hold, group)

@@ -1,7 +1,7 @@
 """Adds up the delayed messages and open transactions, and finds out whose they are.
 
 The delayed messages of all topics share their queues, so only the records name the topics. If they
-fill much of a disk, the survey reads the properties of a sample, which is even over their bytes.
+may fill a disk, the survey reads the properties of a sample, which is even over their bytes.
 """
 
 import math
@@ -17,7 +17,7 @@ from ledgermq.broker.delivery.ended_retries import has_ended
 from ledgermq.broker.engine import Engine
 from ledgermq.broker.log.stored_message import Stored, unpack_messages
 from ledgermq.broker.retention.parcels.format import RECORD_OVERHEAD
-from ledgermq.broker.retention.room.holds import Waiting, WaitingShare
+from ledgermq.broker.retention.room.holds import Sample, Waiting, WaitingShare
 from ledgermq.broker.state.topics import is_system
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
 from ledgermq.remoting.names import HALF_TOPIC
@@ -27,11 +27,10 @@ from .queue_sizes import QueueSizes
 _SAMPLES: Final = 128
 # About what an end marker, and the properties of a half message's copy, add to the log.
 _MARKER_BYTES: Final = 640
-# The sample is read above this share of the smallest disk, and whenever tools name these messages.
-_LARGE: Final = 1 / 8
-# A sample can miss some live messages, so only this share of the others counts as discarded.
-_SURE: Final = 15 / 16
-# Shifts each sample differently, because equal steps could meet only one of two alternating topics.
+# The sample is read if this multiple of the waiting bytes exceeds half of the room that unread
+# messages leave. The policy names the waiting messages only at a much greater size.
+_SAMPLED_FACTOR: Final = 64
+# The steps of the sample vary, because equal steps could meet only one of two alternating topics.
 _SHIFT: Final = (math.sqrt(5) - 1) / 2
 
 # A topic, and the producer group of open transactions; None for delayed messages.
@@ -39,9 +38,13 @@ _Owner = tuple[str, str | None]
 
 
 async def survey_waiting(
-    config: BrokerConfig, engine: Engine, sizes: QueueSizes, queues: Iterable[WaitingQueue]
+    config: BrokerConfig,
+    engine: Engine,
+    sizes: QueueSizes,
+    queues: Iterable[WaitingQueue],
+    room: float,
 ) -> Waiting:
-    """Return the messages that wait in these queues."""
+    """Return the messages that wait in these queues; `room` is what unread messages leave."""
     overhead = max(engine.node.records.header_bytes, RECORD_OVERHEAD)
     measured, owners = list[tuple[WaitingQueue, int]](), Counter[_Owner]()
     number = size = deliveries = markers = growth = 0
@@ -60,25 +63,22 @@ async def survey_waiting(
             markers += (count + waiting.earlier) * _MARKER_BYTES
             growth += (count + waiting.uncopied) * _MARKER_BYTES
         await budget.pause()
-    gauge = engine.gauge
-    is_large = size > _LARGE * min(disk.size for disk in gauge.disks)
-    if not (size and (is_large or gauge.action.has_many_waiting or gauge.unread.waiting.discarded)):
-        return Waiting(number, size + markers, deliveries, growth=growth)
+    counted = Waiting(number, size + markers, deliveries, growth=growth)
+    if not size or _SAMPLED_FACTOR * counted.size < room / 2:
+        return counted
     weight, ended = (size - owners.total()) // _SAMPLES, 0
     async for stored in _sample(engine, sizes, measured):
         if found := _owner(engine, stored):
             owners[found] += weight
         else:
             ended += weight
-    left = 1 - _SURE * ended / size
-    number, size, deliveries = (math.ceil(left * n) for n in (number, size, deliveries))
-    return Waiting(number, size + markers, deliveries, ended, _largest(config, owners), growth)
+    return counted._replace(sample=Sample(size, ended, _largest(config, owners)))
 
 
 async def _sample(
     engine: Engine, sizes: QueueSizes, measured: Sequence[tuple[WaitingQueue, int]]
 ) -> AsyncIterator[Stored]:
-    """Yield messages without their bodies; `measured` has the queues with their bytes."""
+    """Yield the sample without bodies; `measured` has the queues with their bytes."""
     step, before = sum(size for _, size in measured) / _SAMPLES, 0
     marks = [int((n + n * _SHIFT % 1) * step) for n in range(_SAMPLES)]
     for waiting, size in measured:

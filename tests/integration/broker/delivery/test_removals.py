@@ -10,6 +10,7 @@ from msgspec import structs
 from ledgermq.base import budget
 from ledgermq.broker.delivery import delayed, recalls
 from ledgermq.broker.delivery.internal_queues import NotStoredError
+from ledgermq.broker.log.room import Pops
 from ledgermq.remoting.message import decode_records
 from tests.integration.broker.retention.removals import (
     FILE_BYTES,
@@ -46,8 +47,8 @@ async def test_copies_of_a_dense_backlog_never_fill_the_disk(tmp_path: Path, kin
         for _ in range(44):
             await broker.send("Other", bytes(15_000))
         gauge, sizes = app.engine.gauge, []
-        log_bytes = gauge.log_bytes
-        gauge.listeners.append(lambda: sizes.append(gauge.log_bytes))
+        log_bytes = gauge.room.log_bytes
+        gauge.listen(lambda: sizes.append(gauge.room.log_bytes))
         limit_disk(app, 25)
         await until(lambda: app.engine.begin_pos > 12 * FILE_BYTES, what="the removals")
         assert log_bytes < max(sizes) < 25 * FILE_BYTES
@@ -71,7 +72,7 @@ async def test_file_stays_on_a_full_disk_until_consumers_have_read_it(
         await until(lambda: "its unread messages need 33." in caplog.text, what="the warning")
         assert app.engine.begin_pos == 0
         await ask(broker, send_request("T"), 14)
-        await until(lambda: not app.engine.gauge.pop_refusal("CG"), what="room for its pops")
+        await until(lambda: not app.engine.gauge.refusal(Pops("CG")), what="room for its pops")
         await ask(broker, pop_request(consumerGroup="other"), 14)
         popped = await ask(broker, pop_request())
         (message,) = decode_records(popped.body)

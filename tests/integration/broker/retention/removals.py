@@ -44,9 +44,11 @@ def set_disk(app: BrokerApp, used_ratio: float) -> None:
 def limit_disk(app: BrokerApp, files: int) -> None:
     """Give the log a disk of its own, with the size of so many files."""
     gauge = app.engine.gauge
-    gauge._read = lambda: [DiskUse(gauge.log_bytes, max(files * FILE_BYTES - gauge.log_bytes, 0))]
+    gauge._read = lambda: [
+        DiskUse(gauge.room.log_bytes, max(files * FILE_BYTES - gauge.room.log_bytes, 0))
+    ]
     # Unlike a real disk, this one frees a file's space before the gauge measures the removal.
-    gauge.unfreed.removed = Mock()
+    gauge._unfreed.removed = Mock()
     gauge.measure()
 
 

@@ -11,6 +11,8 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.broker.delivery.internal_queues import NotStoredError
 from ledgermq.broker.delivery.pop import stalled
 from ledgermq.broker.retention.parcels.catalog import PARCEL_QUEUE
+from ledgermq.broker.retention.room.admission import Admission
+from ledgermq.broker.retention.room.free_room import Room
 from ledgermq.broker.retention.room.holds import Scope
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand, request
@@ -271,9 +273,11 @@ async def test_reserve_time_ends_carried_messages(
         await ask(group, request(Code.QUERY_MESSAGE, {"topic": "T", "key": "k0", **ALL_TIMES}), 22)
 
 
-async def test_retries_without_room_get_their_copies_when_their_file_goes(broker: Broker) -> None:
+async def test_retries_without_room_get_their_copies_when_their_file_goes(
+    broker: Broker, monkeypatch
+) -> None:
     leader = await leader_of(broker)
-    leader.engine.gauge.retry_refusal = lambda *_, **__: "the disk is full"
+    monkeypatch.setattr(Admission, "_of_retries", lambda *_: "the disk is full")
     await send(broker, range(5))
     assert numbers(await ask(broker, pop_request(maxMsgNums=3, invisibleTime=1))) == [0, 1, 2]
 
@@ -288,8 +292,8 @@ async def test_retries_without_room_get_their_copies_when_their_file_goes(broker
 
 async def test_a_retry_without_room_is_popped_again_in_place(broker: Broker, monkeypatch) -> None:
     monkeypatch.setattr(stalled, "_STALLED_MS", 0)
-    leader = await leader_of(broker)
-    leader.engine.gauge.retry_refusal = lambda *_, **__: "the disk is full"
+    await leader_of(broker)
+    monkeypatch.setattr(Admission, "_of_retries", lambda *_: "the disk is full")
     await send(broker, range(5))
     assert numbers(await ask(broker, pop_request(invisibleTime=1))) == [0, 1, 2, 3, 4]
     for wanted in ([0], [1, 2, 3, 4]):  # one trial, and four for its ack
@@ -314,14 +318,14 @@ async def test_a_retry_without_room_is_popped_again_in_place(broker: Broker, mon
     ],
 )
 async def test_only_exempt_pops_are_given_up_if_their_copies_do_not_fit(
-    broker, of_topic, of_group, holds
+    broker, monkeypatch, of_topic, of_group, holds
 ) -> None:
     await ask(broker, topic_request("T", 2, attributes=of_topic))
     await ask(broker, group_request("CG", f"+hold.unread={of_group}"))
     await send(broker, range(3))
     await ask(broker, pop_request())
     leader = await leader_of(broker)
-    leader.engine.gauge.room_for_copies = lambda *_: 0
+    monkeypatch.setattr(Room, "for_copies", lambda *_: 0)
     popped = leader.delivery.popped
     with pytest.raises(NotStoredError) if holds else nullcontext():
         await popped.store_again(leader.engine.end_pos)

@@ -4,6 +4,7 @@ import pytest
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.retention.cleaning import carrier
+from ledgermq.broker.retention.room.free_room import Room
 from ledgermq.broker.retention.room.holds import Scope
 from tests.support import until
 from tests.support.requests import send_request, topic_request
@@ -64,7 +65,7 @@ async def test_the_pieces_of_0_10_0_are_joined_without_new_messages(
     assert numbers(await pull(node)) == list(range(4))
 
 
-async def test_joining_leaves_the_room_of_the_necessary_copies(node: Broker) -> None:
+async def test_joining_leaves_the_room_of_the_necessary_copies(node: Broker, monkeypatch) -> None:
     await send(node, range(1))
     await remove_files(node)
     await send(node, range(1, 2))
@@ -73,7 +74,7 @@ async def test_joining_leaves_the_room_of_the_necessary_copies(node: Broker) -> 
     await carrying.carry(await carrying.plan(unread._replace(firsts={("T", 0): 1}), 1 << 40))
     pos = next(app.engine.parcels.carried(("T", 0))).pos + 1
     joined = await carrying.plan(unread, pos)
-    app.engine.gauge.room_for_copies = lambda *_: joined.size
+    monkeypatch.setattr(Room, "for_copies", lambda *_: joined.size)
     alone = await carrying.plan(unread, pos)
     assert [len(plan.pieces["T", 0]) for plan in (joined, alone)] == [2, 1]
 

@@ -9,7 +9,7 @@ import pytest
 import ledgermq
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.requests.admin import broker_info
-from ledgermq.broker.retention.room.gauge import DiskGauge, empty_disk
+from ledgermq.broker.retention.room.gauge import DiskGauge, Sources, empty_disk
 from ledgermq.broker.services import Services
 from ledgermq.broker.state.stats import BrokerStats, StoreInfo
 from ledgermq.remoting.bodies.registration import DataVersion
@@ -33,7 +33,9 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> Callable[[bool], Bench]:
             broker_info,
             node=SimpleNamespace(ready=is_active),
             stats=BrokerStats(lambda: 0, BOOT_MS),
-            engine=SimpleNamespace(gauge=DiskGauge(BrokerConfig(), empty_disk, lambda: (0, 0))),
+            engine=SimpleNamespace(
+                gauge=DiskGauge(BrokerConfig(), empty_disk, Sources(lambda: (0, 0), lambda: 0))
+            ),
             services=Services(),
             delivery=SimpleNamespace(
                 undelivered="open transactions",

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.broker.requests.admin import topics
-from ledgermq.broker.retention.room.holds import Unread
+from ledgermq.broker.retention.room.policy import Action
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.bodies.registration import (
@@ -38,7 +38,7 @@ def bench() -> Bench:
     bench = Bench()
     stats, engine = (
         BrokerStats(lambda: 0, 0),
-        SimpleNamespace(deleted_topics=dict, gauge=Mock(unread=Unread())),
+        SimpleNamespace(deleted_topics=dict, gauge=Mock(action=Action())),
     )
     delivery = SimpleNamespace(delayed=SimpleNamespace(waiting_queues=list))
     bench.serve(topics, stats=stats, engine=engine, delivery=delivery)

@@ -7,10 +7,12 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.log.room import Append
-from ledgermq.broker.retention.room.admission import Demands
+from ledgermq.broker.log.room import Append, Pops, Sends
+from ledgermq.broker.retention.room.admission import Retries
 from ledgermq.broker.retention.room.disks import Measured, divide
-from ledgermq.broker.retention.room.gauge import DiskGauge, read_disks
+from ledgermq.broker.retention.room.floors import Demands
+from ledgermq.broker.retention.room.free_room import Totals
+from ledgermq.broker.retention.room.gauge import DiskGauge, Sources, read_disks
 from ledgermq.broker.retention.room.holds import Hold, Strength, Unread, WayOut
 from ledgermq.broker.retention.room.limits import DiskLimits, DiskUse, report_of
 from ledgermq.broker.retention.room.policy import Action
@@ -19,6 +21,7 @@ from tests.support.disks import disk_at
 
 GIB = 1 << 30
 LOCAL = {"disk_space_enough_free_bytes": ENOUGH_FREE_BYTES}
+EMPTY_LOG = Sources(lambda: (0, 0), lambda: 0)
 
 
 def backlog(topic: str, **lags: int) -> Hold:
@@ -26,8 +29,8 @@ def backlog(topic: str, **lags: int) -> Hold:
     return Hold(topic, Strength.BACKLOG, 0, 0, max(lags.values()), lags, ways_out)
 
 
-def gauge_of(read, log_gib=0, **keys):
-    gauge = DiskGauge(BrokerConfig(**keys), read, lambda: (0, int(log_gib * GIB)))
+def gauge_of(read, log=EMPTY_LOG, **keys):
+    gauge = DiskGauge(BrokerConfig(**keys), read, log)
     gauge.measure()
     return gauge
 
@@ -37,7 +40,7 @@ def group_gauge(own_gib, others_gib):
         return divide(config, [own, *[own._replace(free=int(others_gib * GIB))] * 2]), 2
 
     config = BrokerConfig()
-    gauge = DiskGauge(config, lambda: [disk(8, own_gib)], lambda: (0, 0), group_disks=disks)
+    gauge = DiskGauge(config, lambda: [disk(8, own_gib)], EMPTY_LOG, group_disks=disks)
     gauge.measure()
     return gauge
 
@@ -93,7 +96,7 @@ def test_writes_are_refused_above_a_level_and_taken_again_below(caplog):
 def test_failed_measurement_keeps_last_value():
     gauge = gauge_of(Mock(side_effect=[disk_at(0.95), OSError("no answer")]))
     gauge.measure()
-    assert (gauge.use.ratio, gauge.takes(Append.SEND)) == (0.95, False)
+    assert (gauge.use.ratio, bool(gauge.refusal())) == (0.95, True)
 
 
 def test_disk_use_is_that_of_the_fullest_disk_and_includes_roots_reserve(tmp_path, monkeypatch):
@@ -124,7 +127,7 @@ def test_disk_use_is_that_of_the_fullest_disk_and_includes_roots_reserve(tmp_pat
 def test_a_filling_disk_stops_the_appends_first_that_help_least(demands, lowest_free_gib):
     def takes(kind, free_gib):
         gauge = gauge_of(lambda: [disk(100, free_gib)])
-        gauge.follow(Action(demands=demands), Unread())
+        gauge.follow(Action(demands=demands))
         return gauge.refusal(kind) is None
 
     kinds = Append.SEND, Append.COPY, Append.NOTE, Append.RELEASE, Append.RESCUE
@@ -136,10 +139,15 @@ def test_a_filling_disk_stops_the_appends_first_that_help_least(demands, lowest_
 def test_the_groups_that_hold_the_oldest_file_get_the_last_room():
     gauge = gauge_of(lambda: [disk(100, 1.5)])
     blocking = [Hold("Orders", Strength.BACKLOG, 0, 0)]
-    gauge.follow(Action(blocking=blocking, demands=Demands(0, 0, True)), Unread(helpers={"mail"}))
-    assert (gauge.pop_refusal("mail"), gauge.retry_refusal("mail", "%RETRY%mail")) == (None, None)
-    assert "98.5% full" in gauge.pop_refusal("other")
-    assert "98.5% full" in gauge.retry_refusal("other")
+    gauge.follow(
+        Action(blocking=blocking, demands=Demands(0, 0, True), unread=Unread(helpers={"mail"}))
+    )
+    assert (
+        gauge.refusal(Pops("mail")),
+        gauge.refusal(Retries("mail", topics=["%RETRY%mail"])),
+    ) == (None, None)
+    assert "98.5% full" in gauge.refusal(Pops("other"))
+    assert "98.5% full" in gauge.refusal(Retries("other"))
 
 
 @pytest.mark.parametrize(
@@ -156,19 +164,18 @@ def test_retries_leave_the_working_room(free_gib, may_stall, is_taken):
     gauge = gauge_of(lambda: [disk(12, free_gib)])
     hold = backlog("Orders", mail=1)
     action = Action(carries=True, blocking=[hold], demands=Demands(GIB, 0, True))
-    gauge.follow(action, Unread([hold], helpers={"mail"}))
-    assert (gauge.retry_refusal("mail", size=1 << 20, may_stall=may_stall) is None) == is_taken
+    gauge.follow(action._replace(unread=Unread([hold], helpers={"mail"})))
+    assert (gauge.refusal(Retries("mail", size=1 << 20, may_stall=may_stall)) is None) == is_taken
 
 
 @pytest.mark.parametrize("forcibly", [True, False])
 def test_delayed_messages_reserve_their_drain_before_a_survey_has_found_them(forcibly):
-    gauge = gauge_of(lambda: [disk(100, 50)], clean_file_forcibly_enable=forcibly)
-    begun = gauge.totals
-    gauge.promised = lambda: 45 * GIB
-    gauge.follow(Action(), Unread(), begun)
-    assert (gauge.takes(Append.SEND), gauge.takes(Append.COPY)) == (forcibly, True)
-    gauge.follow(Action(), Unread(), gauge.totals)
-    assert gauge.takes(Append.SEND)
+    sources = EMPTY_LOG._replace(promised=lambda: 45 * GIB)
+    gauge = gauge_of(lambda: [disk(100, 50)], sources, clean_file_forcibly_enable=forcibly)
+    gauge.follow(Action(), Totals())
+    assert (gauge.refusal() is None, gauge.refusal(Append.COPY)) == (forcibly, None)
+    gauge.follow(Action(), Totals(promised=45 * GIB))
+    assert gauge.refusal() is None
 
 
 @pytest.mark.parametrize(
@@ -181,8 +188,11 @@ def test_delayed_messages_reserve_their_drain_before_a_survey_has_found_them(for
 )
 def test_exempt_retries_leave_the_room_of_sends(free_gib, is_removing, is_taken):
     gauge = gauge_of(lambda: [disk(100, free_gib)])
-    gauge.follow(Action(demands=Demands(is_rationed=is_removing)), Unread())
-    assert (gauge.exempt_refusal(1 << 20) is None, gauge.refusal()) == (is_taken, None)
+    gauge.follow(Action(demands=Demands(is_rationed=is_removing)))
+    assert (gauge.refusal(Retries("mail", 1 << 20, is_held=False)) is None, gauge.refusal()) == (
+        is_taken,
+        None,
+    )
 
 
 @pytest.mark.parametrize(
@@ -190,8 +200,8 @@ def test_exempt_retries_leave_the_room_of_sends(free_gib, is_removing, is_taken)
 )
 def test_a_leader_learns_that_only_its_disk_lacks_the_working_room(own_gib, others_gib, is_alone):
     gauge = group_gauge(own_gib, others_gib)
-    gauge.follow(Action(demands=Demands(GIB)), Unread())
-    assert gauge.lacks_room_alone == is_alone
+    gauge.follow(Action(demands=Demands(GIB)))
+    assert gauge.room.is_lacking_alone == is_alone
 
 
 @pytest.mark.parametrize(("own_gib", "is_taken"), [(0.9, True), (1.5, False)])
@@ -199,24 +209,28 @@ def test_retries_leave_the_last_disk_that_has_the_working_room(own_gib, is_taken
     """The other files of the majority may go again."""
     gauge, hold = group_gauge(own_gib, 0.5), backlog("Orders", mail=1)
     action = Action(carries=True, blocking=[hold], demands=Demands(GIB, 0, True))
-    gauge.follow(action, Unread([hold], helpers={"mail"}))
-    assert (gauge.retry_refusal("mail", size=1 << 20) is None) == is_taken
+    gauge.follow(action._replace(unread=Unread([hold], helpers={"mail"})))
+    assert (gauge.refusal(Retries("mail", size=1 << 20)) is None) == is_taken
 
 
 def test_a_refusal_names_the_retries_of_two_groups_and_ends_with_their_commands():
     sizes = {"Orders": GIB, "%RETRY%mail": 30 * GIB}
     holds = [backlog("Orders", mail=5, audit=5), backlog("%RETRY%mail", mail=150)]
     gauge = gauge_of(lambda: [disk(100, 30)])
-    gauge.follow(Action(closed=frozenset(sizes)), Unread(holds, sizes))
-    assert "150 unread messages of %RETRY%mail" in (refusal := gauge.topic_refusal("Orders"))
+    gauge.follow(Action(closed=frozenset(sizes), unread=Unread(holds, sizes)))
+    assert "150 unread messages of %RETRY%mail" in (refusal := gauge.refusal(Sends("Orders")))
     assert refusal.endswith("mqadmin skip mail Orders && mqadmin skip audit Orders")
 
 
 def test_a_closed_topic_refuses_only_what_makes_it_grow():
     gauge, hold = gauge_of(lambda: [disk(100, 30)]), Hold("%DLQ%mail", Strength.UNCLAIMED, 0, 0)
-    gauge.follow(Action(closed=frozenset([hold.topic])), Unread([hold]))
-    assert "dead letters of consumer group mail" in gauge.retry_refusal("mail", hold.topic)
-    assert {gauge.refusal(), gauge.topic_refusal("Orders"), gauge.retry_refusal("mail")} == {None}
+    gauge.follow(Action(closed=frozenset([hold.topic]), unread=Unread([hold])))
+    assert "dead letters of consumer group mail" in gauge.refusal(
+        Retries("mail", topics=[hold.topic])
+    )
+    assert {gauge.refusal(), gauge.refusal(Sends("Orders")), gauge.refusal(Retries("mail"))} == {
+        None
+    }
 
 
 @pytest.mark.parametrize(("device", "space_gib"), [(7, 30), (0, 70)])
@@ -233,18 +247,18 @@ def test_removal_that_only_refills_the_reserve_of_root_is_not_futile(
     usage = shutil._ntuple_diskusage(1000 << 20, 1000 << 20, 0)
     monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
     gauge = gauge_of(lambda: read_disks("", tmp_path))
-    with gauge.freeing(10 << 20):
+    with gauge._freeing(10 << 20):
         usage = usage._replace(used=990 << 20)
     gauge.measure()
-    assert gauge.unfreed.still_needed(gauge.excess) == gauge.excess > 0
+    assert gauge.excess > gauge.measured.unfreed == 0
 
 
 def test_removals_precede_refusals_on_a_disk_that_has_shrunk():
     uses = [disk(100, 99)]
-    gauge = gauge_of(lambda: uses)
-    gauge.spare_bytes = gauge.last_bytes
+    gauge = DiskGauge(BrokerConfig(), lambda: uses, EMPTY_LOG, spare_bytes=lambda: 64 << 20)
+    gauge.measure()
     uses[0] = disk(1, 0.125)
     gauge.measure()
-    [(margin, gap)] = gauge.margins()
+    [(margin, gap)] = gauge.room.margins()
     assert gauge.state == "removing"
     assert 0 < margin < gap

@@ -12,8 +12,8 @@ from ledgermq.broker.log.room import Append
 from ledgermq.broker.retention.cleaning.age_clock import AgeClock, local_hour
 from ledgermq.broker.retention.cleaning.progress import Progress
 from ledgermq.broker.retention.room import neighbours
-from ledgermq.broker.retention.room.admission import floors
 from ledgermq.broker.retention.room.disks import Disk, Measured, divide
+from ledgermq.broker.retention.room.floors import floors
 from ledgermq.broker.retention.room.holds import WAITING_TOPICS, Hold, Strength, Unread, Waiting
 from ledgermq.broker.retention.room.policy import LogFile, Measurements, decide
 

@@ -12,6 +12,7 @@ import pytest
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.retention.cleaning.cleaner import REQUESTED_CHECKS
 from ledgermq.broker.retention.cleaning.standalone import ReadsUnderWay, StandaloneCleaner
+from ledgermq.broker.retention.room.gauge import Sources
 from ledgermq.dledger.errors import StorageError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.segments import Segments
@@ -47,7 +48,10 @@ class Log:
             BrokerConfig(store_path_root_dir=folder, mapped_file_size_commit_log=SIZE, **config),
             Host(wall_ms=lambda: self.now_ms, mono_ms=lambda: self.mono_ms),
             read_disks=lambda: disk_at(self.used_ratio, self.disk_bytes),
-            log_bounds=lambda: (min(self.segments.bases, default=0), self.dispatched),
+            sources=Sources(
+                lambda: (min(self.segments.bases, default=0), self.dispatched),
+                lambda: self.dispatched,
+            ),
             save_soon=lambda: None,
             dispatched=lambda: self.dispatched,
             on_begin_moved=self._moved,
@@ -156,12 +160,12 @@ async def test_forced_removal_that_frees_nothing_stops_until_it_helps(tmp_path: 
     log = needing_three_files(tmp_path)
     assert await removed_within(log, 50) == 3
     assert await removed_within(log, 40, written=0.001) == 0
-    assert "has freed no space" in log.retention.gauge.futile_removal
+    assert "has freed no space" in log.retention.gauge.status.futile_removal
     os.utime(log.segments.path_of(3 * SIZE), (0, 0))
     assert await removed_within(log, 20) == 1, "an expired file"
     log.used_ratio, log.share = log.used_ratio - 0.04, 0.01  # the snapshot is deleted
     assert await removed_within(log, 20) == 3
-    assert not log.retention.gauge.futile_removal
+    assert not log.retention.gauge.status.futile_removal
 
 
 async def test_space_that_another_program_takes_at_once_counts_as_freed(tmp_path: Path) -> None:
@@ -174,7 +178,7 @@ async def test_space_that_another_program_takes_at_once_counts_as_freed(tmp_path
 
     log.disk.truncate = free
     assert await removed_within(log, 55) == 19, "all but the last file"
-    assert not log.retention.gauge.futile_removal
+    assert not log.retention.gauge.status.futile_removal
 
 
 async def test_forced_removal_can_be_disabled(tmp_path: Path) -> None:
