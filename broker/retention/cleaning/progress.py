@@ -2,12 +2,12 @@
 
 from typing import Final
 
-# Bytes per second, until so many bytes of one file have been measured.
+# The rate of carrying, in bytes per second, until a file with so many unread bytes is measured.
 _ASSUMED_RATE, _MEASURED_BYTES = 50e6, 8 << 20
 _SAMPLE_MS: Final = 500
 # The time from a carried file to the space that it frees, until that has been measured.
 _REMOVAL_S: Final = 0.5
-# The weight of the last file in that time. Several files may share one survey and one removal.
+# The weight of the newest file in the mean of that time; several files may share one removal.
 _NEWEST_SHARE: Final = 1 / 4
 
 
@@ -22,15 +22,15 @@ class Progress:
         self._file_bytes = file_bytes
         self._carry_rate = _ASSUMED_RATE
         self._carried_bytes = 0
-        # What each file takes beside its copies: surveys, commits and the removal.
+        # The seconds that each file takes beside its copies: surveys, commits and the removal.
         self._file_s = _REMOVAL_S
         # Since when the next file is wanted; None: no unread messages wait to be carried.
         self._since_ms: int | None = None
         # The rate of all other appends, and their total at the last sample, with its time.
         self._append_rate = 0.0
         self._sample: tuple[int, int] | None = None
-        # In the present pass: the bytes of the log at its start, of the files, of their copies, and
-        # the most unread ones.
+        # One pass over the log: the bytes of the log at its start, of the removed files
+        # and of their copies, and the highest number of unread bytes.
         self._pass = 0, 0, 0, 0
         self.waste = 0
 
@@ -44,7 +44,7 @@ class Progress:
         return self._append_rate * self._seconds(1)
 
     def _seconds(self, size: int) -> float:
-        """Return how long it takes to carry so many bytes out of files that have no others."""
+        """Return how long it takes to carry so many bytes out of files that are wholly unread."""
         return size / self._carry_rate + size / self._file_bytes * self._file_s
 
     def send_rate(self, slack: float, moved: int) -> float:
@@ -56,7 +56,7 @@ class Progress:
         return max(2 * slack / (_REMOVAL_S + self._seconds(moved)), 1.0)
 
     def follow(self, now_ms: int, *, is_carrying: bool) -> None:
-        """Record whether files wait for their removal; only that time counts as theirs."""
+        """Record whether files wait to be carried; only such time counts in the time per file."""
         if not is_carrying or self._since_ms is None:
             self._since_ms = now_ms if is_carrying else None
 

@@ -23,7 +23,7 @@ class Measured(NamedTuple):
         begin_pos, end_pos: the bounds of the log files that take space there.
         unfreed: the bytes that the file system still uses for removed files.
         is_futile: further removals would free nothing either.
-        spare: the size of the spare file, which causes no removal.
+        spare: the size of the spare file; no log file is removed to make room for it.
     """
 
     size: int
@@ -67,7 +67,7 @@ class Disk(NamedTuple):
 
 
 def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:
-    """Return the part of each node. Of the nodes on one disk, the first has measured it last."""
+    """Return each node's part of its disk. The first report of a shared disk must be the newest."""
     file_bytes, disks = config.mapped_file_size_commit_log, []
     for own in reports:
         sharers = [one for one in reports if one.device == own.device] if own.device else [own]
@@ -85,7 +85,7 @@ def divide(config: BrokerConfig, reports: Sequence[Measured]) -> list[Disk]:
 
 
 def without_other_files(disks: Sequence[Disk]) -> list[Disk]:
-    """Return the disks with only those other files, and unfreed ones, that all up nodes have."""
+    """Return the disks as if each had only the other and unfreed files that all up nodes have."""
     up, found = [disk for disk in disks if disk.is_up], []
     common = min(max(disk.size - disk.space, 0) for disk in up)
     lasting = min(max(disk.size - disk.space - disk.unfreed, 0) for disk in up)

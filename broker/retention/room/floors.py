@@ -1,9 +1,9 @@
-"""Which appends a filling disk takes. No I/O.
+"""The free bytes that each kind of append must leave on a disk: its *floor*. No I/O.
 
-A full disk recovers only through appends, so it stops those first that help least. Acks, offsets,
-deletions and elections are never stopped. The *working room* is the most that must be copied before
-the oldest log file can go. Each limit is the greater one of a part of the disk and a multiple of
-that room, so the copies always fit.
+A full disk recovers only through appends, so it first stops the kinds that help least. Acks,
+offsets, deletions and elections are never stopped. The *working room* is the most that must be
+copied before the oldest log file can be removed. Each floor is a share of the disk or a multiple of
+the working room, whichever is greater, so the copies always fit.
 """
 
 from typing import Final, NamedTuple
@@ -20,9 +20,9 @@ CLEANING_ROOM: Final = 17 / 8
 RETRY_MARGIN: Final = 1 / 4
 # What a message adds to the log when it is popped and acknowledged alone.
 NOTE_BYTES: Final = 1024
-# The limits of a parcel. The end of a file stays empty if the next parcel does not fit there.
+# A parcel has this share of a log file, because the end of a file stays empty if none fits there.
 PARCEL_SHARE: Final = 1 / 32
-# The headers of smaller parcels would let each carried file grow by a tenth.
+# The limits of a parcel's size. The headers of smaller parcels would add a tenth to each copy.
 _MIN_PARCEL_BYTES, _MAX_PARCEL_BYTES = 4 << 10, 2 << 20
 
 
@@ -32,10 +32,10 @@ class Demands(NamedTuple):
     Attributes:
         work: the working room, in bytes.
         reserved: further bytes that sends must leave.
-        is_rationed: the oldest file must go, so notes must leave room for that.
+        is_rationed: the oldest file must be removed, so pop notes must leave room for its copies.
         growth: what carrying all unread messages adds to the log. Sends and copies must leave it.
-        is_jammed: waiting messages fill the log, and no file can go. Only their deliveries make a
-            removal worth its copies, so they get the room of notes.
+        is_jammed: waiting messages fill the log, so no removal would free anything before some of
+            them are delivered. Deliveries then get the lower floor of pop notes.
     """
 
     work: int = 0
@@ -59,7 +59,7 @@ def parcel_bytes(file_bytes: int) -> int:
 def floors(disk: Disk, demands: Demands, file_bytes: int) -> dict[Append, float]:
     """Return the free bytes that each kind needs; the percentages are those of the defaults."""
     limits, work, last = disk.limits, demands.work, last_bytes(disk.size, file_bytes)
-    kept = last / 2 if work else 0  # copies leave it too
+    kept = last / 2 if work else 0  # even the copies of the working room leave these bytes
     rationed = max(limits.copies + last, kept + work * 9 / 8)
     notes = rationed if demands.is_rationed else 0
     sends = max(limits.full + demands.reserved, kept + work * 11 / 8)

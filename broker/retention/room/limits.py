@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Self
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.dledger.raft.disks import DiskReport
 
-# Above this percentage, the rest is for what frees the oldest file, and for offsets and snapshots.
+# Above this percentage, a disk takes only offsets, snapshots and what frees the oldest file.
 COPY_PERCENT: Final = 98
 # Shares of `diskSpaceEnoughFreeBytes`. With 6 GiB, three nodes on one disk can each copy a log file
 # between the last two limits.
@@ -45,13 +45,13 @@ class DiskUse(NamedTuple):
 
 
 class DiskLimits(NamedTuple):
-    """Numbers of free bytes.
+    """The limits of one disk, each as a number of free bytes.
 
     Attributes:
-        low: with fewer, expired files are removed at any hour.
-        forced: with fewer, files of any age are removed, if `cleanFileForciblyEnable` allows it.
-        full: with fewer, sends are refused.
-        copies: with fewer, the rest is for the appends that free the oldest file.
+        low: below it, expired files are removed at any hour.
+        forced: below it, files of any age are removed, if `cleanFileForciblyEnable` allows it.
+        full: below it, sends are refused.
+        copies: below it, the rest is for the appends that free the oldest file.
     """
 
     low: int

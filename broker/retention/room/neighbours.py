@@ -26,7 +26,7 @@ class Neighbour(NamedTuple):
 
 
 def encode(own: Neighbour, disks: Sequence[Disk]) -> str:
-    """Return the report of a broker group whose nodes each have such a log."""
+    """Return the report of a broker group: `own` once for each node with a known device."""
     devices = (disk.device for disk in disks if disk.device and disk.is_up)
     return "".join(f"{device}:{own.removable}:{own.work};" for device in devices)
 

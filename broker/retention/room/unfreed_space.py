@@ -10,10 +10,10 @@ from typing import Final
 
 # A removal that has freed nothing after this time is futile.
 FREED_WITHIN_MS: Final = 45_000
-# Space that begins to return gets so long to do so.
+# When the free space begins to rise, the rest of the removed bytes is awaited for so long.
 _RETURN_MS: Final = 1000
-# A file system that compresses frees only a share of a file. The later share is greater, because
-# other programs free space too.
+# A removal has worked if it frees these shares of its bytes, at once or later; a file system that
+# compresses frees only a part. The second share is greater, because other programs free space too.
 _SHARE_AT_ONCE, _SHARE_LATER = 1 / 64, 1 / 8
 
 

@@ -13,9 +13,16 @@ from ledgermq.broker.retention.cleaning.age_clock import AgeClock, local_hour
 from ledgermq.broker.retention.cleaning.progress import Progress
 from ledgermq.broker.retention.room import neighbours
 from ledgermq.broker.retention.room.disks import Disk, Measured, divide
-from ledgermq.broker.retention.room.floors import floors
-from ledgermq.broker.retention.room.holds import WAITING_TOPICS, Hold, Strength, Unread, Waiting
-from ledgermq.broker.retention.room.policy import LogFile, Measurements, decide
+from ledgermq.broker.retention.room.floors import Demands, floors
+from ledgermq.broker.retention.room.holds import (
+    WAITING_TOPICS,
+    Hold,
+    Sample,
+    Strength,
+    Unread,
+    Waiting,
+)
+from ledgermq.broker.retention.room.policy import LogFile, Measurements, decide, survey_scope
 
 HOUR_MS = 3_600_000
 NOW_MS = 1_000 * HOUR_MS
@@ -177,6 +184,39 @@ def test_old_unread_messages_refuse_no_send() -> None:
 def test_delayed_messages_count_as_one_topic(gib: int, is_closed: bool) -> None:
     m = measured([1] * 70)._replace(unread=Unread(waiting=Waiting(1000, gib * GIB)))
     assert decide(CONFIG, m).closed == set(WAITING_TOPICS * is_closed)
+
+
+@pytest.mark.parametrize(
+    ("gib", "uses_sample", "is_applied"), [(13, False, True), (1, False, False), (1, True, True)]
+)
+def test_the_sample_counts_only_for_waiting_messages_that_matter(gib, uses_sample, is_applied):
+    waiting = Waiting(1600, gib * GIB, sample=Sample(gib * GIB, gib * GIB, None))
+    m = measured([1] * 70)._replace(unread=Unread(waiting=waiting), uses_sample=uses_sample)
+    action = decide(CONFIG, m)
+    counted = action.unread.waiting
+    assert (counted.number, counted.discarded) == ((100, gib * GIB) if is_applied else (1600, 0))
+    assert action.uses_sample == is_applied
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+def test_holders_are_helpers_only_while_their_file_is_blocked(is_stuck: bool) -> None:
+    m = measured([1] * 86, held := hold(0), excess=0.5)
+    m = m._replace(unread=m.unread._replace(helpers={"mail"}), stuck_pos=GIB * is_stuck)
+    action = decide(CONFIG, m)
+    assert (action.files, action.must_carry, action.blocking) == (1, True, [held] * is_stuck)
+    assert list(action.unread.helpers) == ["mail"] * is_stuck
+
+
+@pytest.mark.parametrize("forcibly", [True, False])
+def test_a_new_leader_keeps_the_working_room_until_its_first_survey(forcibly: bool) -> None:
+    config = replace(CONFIG, clean_file_forcibly_enable=forcibly)
+    action = decide(config, measured([999] * 10)._replace(first_slack=5.0))
+    assert (action.files, action.demands) == (0, Demands(GIB, 0 if forcibly else 5, True))
+
+
+def test_a_survey_does_not_depend_on_the_last_one() -> None:
+    m = measured([1] * 86, hold(0, gib=80), excess=1)._replace(uses_sample=True)
+    assert survey_scope(CONFIG, m, 0) == survey_scope(CONFIG, measured([1] * 86, excess=1), 0)
 
 
 def test_a_log_of_only_unread_messages_is_not_copied_in_a_circle() -> None:
