@@ -5,7 +5,7 @@ that the copies end, and that sends work again within a bound once the consumers
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -24,6 +24,7 @@ from .faults import Trouble, restart
 from .faults_disk import lose_power
 from .marks import Mark
 from .producer import QUEUES, Producer
+from .programs import TOPICS, Programs
 from .run_settings import changes_members, has_failing_workers
 from .subscriptions import Subscription
 from .worker import Worker, read_unread
@@ -90,6 +91,9 @@ class Carrying:
         ]
         self._consumers = [Consumer(group, group.deliveries, rng, to) for to in (POPPED, ORDERED)]
         self._is_troubled = True
+        self._programs = None
+        if group.settings.pollers:
+            self._programs = Programs(group, self._producer, self._spawn)
 
     def start(self) -> None:
         """Create the topics and a part of the backlogs, then start the clients."""
@@ -101,6 +105,8 @@ class Carrying:
             self._spawn(worker.run())
         for consumer in self._consumers:
             self._spawn(self._pop(consumer, is_stopped=rng.random() < 0.6))
+        if self._programs:
+            self._programs.start()
         self._spawn(self._produce())
         self._spawn(self._delete_topic())
         group.on_carrying = self._crash_leader
@@ -117,12 +123,17 @@ class Carrying:
             await self._insist(topic_request(to.topic, QUEUES, attributes=to.attributes or None))
         for to in (*_WORKED, FAILING):
             await self._insist(group_request(to.group))
+        if self._programs:
+            await self._programs.set_up()
         if self._failing:
             for command in self._failing.requests():
                 await self._insist(command)
             for coroutine in self._failing.workers():
                 self._spawn(coroutine)
             await asyncio.sleep(1)  # a group that joins later does not hold what another has read
+        await self._store_backlogs()
+
+    async def _store_backlogs(self) -> None:
         for to in list(self._shares)[1:]:
             while self._unread_bytes(to) < min(self._shares[to] / 2, 0.15) * self._disk_bytes:
                 if not await self._send(to):
@@ -209,7 +220,8 @@ class Carrying:
         if (leader := group.leader()) is not None:
             group.marks[Mark.TOPIC_REFUSED] += bool(leader.replica.gauge.closed)
         if member.running and not member.stopping:
-            topic = self._rng.choice([*(to.topic for to in self._shares), dlq_topic(FAILING.group)])
+            topics = [*(to.topic for to in self._shares), dlq_topic(FAILING.group)]
+            topic = self._rng.choice([*topics, *(TOPICS if self._programs else ())])
             member.call(member.process.spawn, read_unread(group, member, topic, self._rng))
         if self._process.alive:
             self._world.schedule(_LOOK_US, self._look)
@@ -218,13 +230,17 @@ class Carrying:
 
     def finish(self) -> None:
         """Check the rules, first with the workers alone, then with readers for all topics."""
-        group = self._group
+        group, programs = self._group, self._programs
         self._is_troubled = False
+        if programs:
+            self._require(programs.stop(), "clients_stop")
         if self._failing:  # its retries are appends, so the copies go on
             self._world.run(_OUTAGE_US)
             self._failing.failing_share = 0
         else:
             self._await_last_copy()
+        if programs:
+            self._require(programs.release(), "releases_work")
         self._workers[1].pause_s = 0
         for consumer in self._consumers:
             consumer.is_draining = True
@@ -237,6 +253,8 @@ class Carrying:
         for member in group.members.values():
             member.add_other_files(0)
         self._await(lambda: not group.deliveries.missing(), RECOVERY_US)
+        if programs:
+            self._require(programs.check_released(), "releases_work")
         self._process.kill()
         group.deliveries.check_end()
 
@@ -257,8 +275,12 @@ class Carrying:
                 while not await self._send(to, _STREAM_BYTES):
                     continue
 
-        is_done = self._await(self._spawn(send()).done, RECOVERY_US)
-        require(is_done, "sends_work_again", self._state())
+        self._require(send(), "sends_work_again")
+
+    def _require(self, work: Coroutine, rule: str) -> None:
+        is_done = self._await(self._spawn(work).done, RECOVERY_US)
+        doing = f"{self._programs.doing}; " if self._programs else ""
+        require(is_done, rule, doing + self._state())
 
     def _await(self, predicate: Callable[[], bool], limit_us: int) -> bool:
         end_us = self._world.now_us + limit_us

@@ -71,6 +71,10 @@ class Client:
             await asyncio.sleep(_PAUSE_S)
         return reply
 
+    async def close(self) -> None:
+        """Close the connections, which ends the memberships."""
+        await self._remoting.close()
+
 
 def spawn(
     group: Group, process: Process, coroutine: Coroutine[Any, Any, None]
@@ -78,7 +82,7 @@ def spawn(
     """Start a task of the clients; its error ends the run at once."""
 
     def ended(task: asyncio.Task[None]) -> None:
-        if error := task.exception():
+        if not task.cancelled() and (error := task.exception()):
             group.fail(error)
 
     task = process.spawn(coroutine)

@@ -3,13 +3,12 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ledgermq.broker.retention.room.holds import WAITING_TOPICS
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_record, peek_record
 from ledgermq.remoting.names import RETRY_PREFIX
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS
 
-from .broker import HOUR_MS
+from .broker import HOUR_MS, WAITING_TOPICS
 from .marks import Mark
 from .subscriptions import Subscription
 from .truth import Place

@@ -153,8 +153,8 @@ BEFORE_FAILING = [
     Found(0xBF5, "the same, and that follower removed no file before it had reached its snapshot"),
     Found(0xBEA, "simulation: a leader whose address another machine had was expected to count"),
 ]
-# Add a new seed here.
-FOUND = [
+# None of these seeds has the clients of `programs.py`.
+BEFORE_POLLERS = [
     *BEFORE_FAILING,
     Found(0x8D2, "before the first parcel, a new leader let retries into the working room"),
     Found(0x8E8, "a new leader appended more overdue retries at once than a disk had room for"),
@@ -173,4 +173,8 @@ FOUND = [
     Found(0x9672, "simulation: a fenced node's stop ended the wait for an election at once"),
     Found(0x41AE89DAE2BB, "a leader that was closing still claimed its lease"),
     Found(0x79, "simulation: a carried message was owed after it had expired in the archive"),
+]
+# Add a new seed here.
+FOUND = [
+    *BEFORE_POLLERS,
 ]

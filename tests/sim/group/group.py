@@ -32,6 +32,7 @@ from .broker import HOUR_MS, simulated_globals
 from .confirmations import Confirmations
 from .deliveries import Deliveries
 from .expiry import REAL_FILE_TIME, Expiry
+from .holds import Holds
 from .intruder import CHECKS_USERS
 from .knowledge import Written
 from .limits import drawn_limits
@@ -94,6 +95,7 @@ class Group:
         self.rules = Rules(witnesses, self.truth, self._on_disk)
         self.promises = Promises(self.truth)
         self.deliveries = Deliveries(self)
+        self.holds = Holds(self)
         self.confirmations = Confirmations(self)
         # Whether other programs fill all disks so far that files are removed at any age.
         self.is_crowded = False
@@ -235,6 +237,7 @@ class Group:
             # All messages of such a run are younger than `fileReservedTime`.
             raise ViolationError("young_messages_stay", f"{name} removes all below {index}")
         self.deliveries.removes(self.members[name], index)
+        self.holds.removes(self.members[name], index)
         self.on_carrying(0.05 * bool(self.marks[Mark.CARRIED]))
 
     def skipped(self, member: Member, topic: Incarnation, queue_id: int, offsets: range) -> None:
@@ -242,6 +245,8 @@ class Group:
         self.promises.skipped(member, topic, queue_id, offsets)
         for place in self.truth.queue(*topic, queue_id)[offsets.start : offsets.stop]:
             self.deliveries.skipped(member, place)
+        if offsets:
+            self.holds.skipped(member.name, topic[0], queue_id, offsets.stop)
 
     def on_ready(self, member: Member, ready: bool) -> None:
         """A member became the ready leader, or no longer is."""

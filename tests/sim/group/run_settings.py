@@ -10,6 +10,7 @@ from .found import (
     BEFORE_KEYS,
     BEFORE_LIMITS,
     BEFORE_MOVES,
+    BEFORE_POLLERS,
     BEFORE_RIVALS,
     BEFORE_SLOW_SENDERS,
     BEFORE_SWITCHES,
@@ -66,6 +67,7 @@ class RunSettings:
         limits: the seed draws the size limits, and nodes crash inside appends.
         timeouts: each process draws its election timeout.
         carries: the clients are those of `carrying.py`, and no message ages.
+        pollers: such a run also has the clients of `programs.py`.
         disk_files: the size of each node's disk in a run with clients, in log files.
     """
 
@@ -99,6 +101,7 @@ class RunSettings:
     limits: bool = False
     timeouts: bool = False
     carries: bool = False
+    pollers: bool = False
     disk_files: tuple[int, ...] = (20,)
 
 
@@ -117,6 +120,12 @@ def has_failing_workers(seed: int) -> bool:
     """Return whether the workers of a backlog fail for a while: in every second carrying run."""
     is_chosen = has_carrying(seed) and seed // 44 % 2 == 1
     return is_chosen and all(found.seed != seed for found in BEFORE_FAILING)
+
+
+def has_pollers(seed: int) -> bool:
+    """Return whether pollers and tools read further topics: in every second carrying run."""
+    is_chosen = has_carrying(seed) and seed // 11 % 2 == 1
+    return is_chosen and all(found.seed != seed for found in BEFORE_POLLERS)
 
 
 def changes_members(seed: int) -> bool:
@@ -232,6 +241,7 @@ def _with_carrying(settings: RunSettings, seed: int, rng: Random) -> RunSettings
     return replace(
         settings,
         carries=True,
+        pollers=has_pollers(seed),
         clients=True,
         clean_forcibly=True,
         disk_files=tuple(smallest * rng.choice((1, 1, 2, 4)) for _ in range(settings.nodes)),

@@ -12,7 +12,6 @@ import pytest
 from ledgermq.broker.log.room import Append
 from ledgermq.broker.queues.pulls import PullStatus
 from ledgermq.broker.retention.room.limits import DiskUse
-from ledgermq.broker.state.hidden_rows import LAST_USE_ID
 from ledgermq.dledger import peers
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.ids import Standing
@@ -108,8 +107,6 @@ def test_a_group_that_unread_messages_have_filled_recovers(  # noqa: C901 - one 
             await traffic._create(to)
             await send_one()
             await consumer._process(await consumer._pop(2000))
-            # As a heartbeat does.
-            group.leader().call(group.leader().replica.node.commit_offset, *to[:2], LAST_USE_ID, 1)
             while not is_closed():  # meanwhile the backlog is carried, which only slows the sends
                 await send()
                 assert is_closed() or not is_refused(), group.leader().replica.gauge.status.refusal
