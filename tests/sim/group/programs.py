@@ -39,7 +39,8 @@ TOPICS = SHARED, POLLED, *TURNS, BROWSED
 
 _HEARTBEATS = "subscription", "subscription", "empty", ""
 _BODY_BYTES = 200, 2000, 8000, 24_000
-_PROOF_BYTES = 40_000
+# Held messages refuse their topic at three quarters of the room, which is less than the disk.
+_PROOF_SHARE, _PROOF_BYTES = 0.8, 40_000
 _LOOK_S = 0.25
 _LEFT = ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND
 
@@ -144,11 +145,11 @@ class Programs:
     async def _operate(self) -> None:
         """Release a few holds among the faults; a group that has left a topic may return."""
         while True:
-            await asyncio.sleep(self._rng.uniform(2, 10))
-            poller, draw = self._rng.choice(self._holders), self._rng.random()
-            if draw < 0.15:
+            await asyncio.sleep(self._rng.uniform(1, 6))
+            poller, draw = self._rng.choices(self._holders, (1, 3, 3))[0], self._rng.random()
+            if draw < 0.1:
                 await self._exempt(poller.habits.group)
-            elif draw < 0.4:
+            elif draw < 0.3:
                 await self._mark_read(self._rng.choice(TOPICS))
             elif dropped := [topic for topic in poller.used if topic != poller.topic]:
                 await self._leave(Use(poller.habits.group, self._rng.choice(dropped)))
@@ -200,10 +201,10 @@ class Programs:
             await self._mark_read(topic)
 
     async def check_released(self) -> None:
-        """Send more to each topic than a disk can hold; any remaining hold would refuse that."""
+        """Send more to each topic than any remaining hold would allow."""
         for topic in TOPICS:
             self.doing = f"sending to {topic}"
-            for _ in range(self._disk_bytes // _PROOF_BYTES):
+            for _ in range(int(_PROOF_SHARE * self._disk_bytes) // _PROOF_BYTES):
                 while not await self._send(topic, _PROOF_BYTES):
                     continue
         self._group.marks[Mark.HOLDS_RELEASED] += 1
