@@ -17,7 +17,6 @@ from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.retention.exemptions import group_holds
 from ledgermq.broker.retention.losses import REPORTED_MS, recent_losses, record_loss
 from ledgermq.broker.retention.room.holds import Strength
-from ledgermq.broker.retention.room.policy import OLDEST_SHARE
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.process.metrics import Sample
 from ledgermq.remoting.bodies.health import Cause, Kind
@@ -32,6 +31,8 @@ log = logging.getLogger(__name__)
 # Returns how many messages of a queue are removed, from an offset on.
 _Count = Callable[[QueueKey, int], Awaitable[int]]
 _HOUR_MS: Final = 3_600_000
+# A filling disk soon needs the files in this oldest share of the log.
+_OLDEST_SHARE: Final = 1 / 4
 
 
 class RemovedMessages:
@@ -140,7 +141,7 @@ class RemovedMessages:
         engine, file_bytes = self._engine, self._config.mapped_file_size_commit_log
         if engine.gauge.state is DiskState.FINE or not self._config.clean_file_forcibly_enable:
             return []
-        pos = engine.begin_pos + max(int(engine.gauge.room.log_bytes * OLDEST_SHARE), file_bytes)
+        pos = engine.begin_pos + max(int(engine.gauge.room.log_bytes * _OLDEST_SHARE), file_bytes)
         if pos > engine.end_pos or engine.reader.archive_keeps(pos):
             return []
         if not group_holds(engine.node, group):

@@ -22,7 +22,13 @@ from ledgermq.broker.retention.room.holds import (
     Unread,
     Waiting,
 )
-from ledgermq.broker.retention.room.policy import LogFile, Measurements, decide, survey_scope
+from ledgermq.broker.retention.room.policy import (
+    LogFile,
+    Measurements,
+    decide,
+    survey_scope,
+    wants_survey,
+)
 
 HOUR_MS = 3_600_000
 NOW_MS = 1_000 * HOUR_MS
@@ -160,8 +166,10 @@ def test_carrying_needs_three_files_on_each_disk(size_gib: int, carries: bool) -
 
 
 @pytest.mark.parametrize("strength", [Strength.UNCLAIMED, Strength.BACKLOG, Strength.KEPT])
-@pytest.mark.parametrize(("gib", "warns", "closes"), [(40, 0, 0), (63, 1, 0), (64, 1, 1)])
-def test_a_topic_is_refused_at_three_quarters_of_the_room(
+@pytest.mark.parametrize(
+    ("gib", "warns", "closes"), [(31, 0, 0), (32, 1, 0), (63, 1, 0), (64, 1, 1)]
+)
+def test_a_topic_is_refused_at_three_quarters_of_the_room_and_named_at_half_of_that(
     strength: Strength, gib: int, warns: int, closes: int
 ) -> None:
     large, small = hold(0, strength=strength, gib=gib), hold(0, "Mails")
@@ -272,12 +280,17 @@ def test_the_room_is_that_of_the_smallest_disk_or_of_a_majority(
     assert decide(CONFIG, m).room == room_gib * GIB
 
 
-@pytest.mark.parametrize(("files", "warns"), [(70, False), (80, True)])
-def test_a_node_that_cannot_carry_warns_of_the_holds_in_its_oldest_files(
+@pytest.mark.parametrize(("files", "warns"), [(57, False), (58, True)])
+def test_a_node_that_cannot_carry_warns_of_a_hold_that_keeps_half_of_the_room(
     files: int, warns: bool
 ) -> None:
     m = measured([1] * files, old := hold(15), hold(21, "Mails"))._replace(may_carry=False)
     assert decide(CONFIG, m).warnings == [old] * warns
+
+
+def test_a_survey_runs_before_a_topic_can_have_half_of_its_limit() -> None:
+    assert wants_survey(CONFIG, measured([1] * 32), is_due=True)[0]
+    assert not wants_survey(CONFIG, measured([1] * 25), is_due=True)[0]
 
 
 def test_the_hour_is_a_local_one() -> None:
