@@ -77,9 +77,11 @@ async def test_a_classic_poller_holds_what_others_had_not_read_at_its_start(site
 async def test_a_pull_at_a_follower_holds(site: Site) -> None:
     leader = await backlog(site, "mail")
     await commit(site, "mail", 7)
+    await until(lambda: all(a.reader.message_count("Orders") for a in site.brokers.apps.values()))
     follower = next(app for app in site.brokers.apps.values() if app is not leader)
     command = pull_request("Orders", 0, consumer_group="spark")
-    await site.brokers.client.request(follower.config.address, command, 60_000)
+    reply = await site.brokers.client.request(follower.config.address, command, 60_000)
+    assert reply.code == 0, reply.remark
     await held(site, {"mail": 3, "spark": 3})
 
 
