@@ -82,9 +82,7 @@ class Member:
         else:
             is_timed = group.timed and group.start == "earliest" and not step.process
             options["start"] = datetime(2020, 1, 1, tzinfo=UTC) if is_timed else group.start
-            # Without a start, a `PullConsumer` that is only opened would choose "latest".
-            is_only_opened = (step.kind, step.handler) == ("PullConsumer", "idle")
-            if group.default and options["start"] == "earliest" and not is_only_opened:
+            if group.default and options["start"] == "earliest":
                 del options["start"]
             if step.kind != "PullConsumer":
                 options["ordered"] = group.order != "none"

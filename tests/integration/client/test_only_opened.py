@@ -26,8 +26,8 @@ async def deploy(tmp_path, monkeypatch):
         yield made
 
 
-def opened(deploy, **options):
-    return PullConsumer("G", "T", deploy.where, timeout=0.3, **options)
+def opened(deploy, start="latest"):
+    return PullConsumer("G", "T", deploy.where, timeout=0.3, start=start)
 
 
 async def test_its_close_raises(deploy):
@@ -47,10 +47,12 @@ async def test_its_close_stores_the_start_at_a_broker_that_is_back(deploy, monke
 
 
 @thorough
-@pytest.mark.parametrize("use", ["poll", "queues", "earliest", "raise"])
+@pytest.mark.parametrize("use", ["poll", "queues", "earliest", "no start", "raise"])
 async def test_other_programs_close_as_usual(deploy, use):
     with pytest.raises(KeyError) if use == "raise" else nullcontext():
-        async with opened(deploy, start=use if use == "earliest" else "latest") as consumer:
+        async with opened(
+            deploy, {"earliest": use, "no start": None}.get(use, "latest")
+        ) as consumer:
             if use == "poll":
                 assert await consumer.poll(timeout=0) == []
             elif use == "queues":

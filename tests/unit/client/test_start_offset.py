@@ -60,10 +60,14 @@ async def test_without_a_start_javas_brokers_give_their_oldest_message_too(calls
     assert await beginning.first_offset(Q, 1000) == 2
 
 
-@pytest.mark.parametrize(("polls", "offset"), [(False, 1), (True, 0)])
-async def test_only_an_unused_pull_consumer_sets_latest_there(calls, trio, polls, offset):
+@pytest.mark.parametrize(
+    ("start", "polls", "offset"), [("latest", False, 1), (None, False, None), (None, True, 0)]
+)
+async def test_an_unused_pull_consumer_sets_latest_there_only_if_asked(
+    calls, trio, start, polls, offset
+):
     trio.put("T", 0, b"old")
-    async with PullConsumer("cg", "T", trio.nameserver) as consumer:
+    async with PullConsumer("cg", "T", trio.nameserver, start=start) as consumer:
         trio.put("T", 0, b"new")
         if polls:
             assert (await consumer.poll(timeout=10))[0].body == b"old"
