@@ -294,4 +294,8 @@ def _without_processes(tests: Tests) -> Iterator[Job]:
     yield pytest("shuffled/quick", "not thorough", *hardships, *third)
     newest = _python("tests.jobs.other_python", NEWEST_PYTHON)
     yield Job("newest-python", newest, Load.ALONE, [NEWEST_PYTHON, "cc", *_GRPC_TOOLS])
+    of_clients = [p for p in quick if {"client", "celery_transport"} & {*Path(p).parts}]
+    yield pytest(
+        "eager/clients", "not thorough", "-ptests.support.eager", _FEW_EXAMPLES, *of_clients
+    )
     yield Job("sanitizers/all", _python("tests.jobs.sanitizers"), Load.WAITS, ["cc"])

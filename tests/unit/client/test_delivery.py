@@ -67,7 +67,8 @@ async def test_only_the_first_send_creates_a_task(sender):
     spawn = sender.instance.spawn
 
     def watch(job, work):
-        spawned.append(job)
+        if job != "heartbeats":
+            spawned.append(job)
         return spawn(job, work)
 
     sender.instance.spawn = watch
