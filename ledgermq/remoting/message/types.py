@@ -1,8 +1,10 @@
 """A message as an application sees it, before sending and after receiving."""
 
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
-from typing import Any, Final
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import InitVar, dataclass, field, fields, make_dataclass
+from typing import Any, Final, Self
 
 from ledgermq.base.errors import CallerError
 
@@ -78,18 +80,14 @@ class ClientPart:
     Attributes:
         replier: sends a reply.
         acknowledger: acknowledges the message.
-        deserializer: turns the body into `value`.
     """
 
-    __slots__ = ("_value", "acknowledger", "deserializer", "replier")
+    __slots__ = ("_value", "acknowledger", "replier")
     replier: Callable[[Any, bytes | str], Coroutine[Any, Any, bool]]
     acknowledger: Callable[[Any], Coroutine[Any, Any, None]]
-    deserializer: Callable[[bytes], Any]
     _value: Any
-
-    def __getstate__(self) -> tuple[None, dict[str, Any]]:
-        """Return the state for copies and pickles."""
-        return None, {name: getattr(self, name) for name in type(self).__slots__}
+    # The body without the check of a subclass, for the client's own accounting.
+    _raw_body: bytes
 
     def reply(self, body: bytes | str) -> Coroutine[Any, Any, bool]:
         """Reply to a request message (`Producer.request`): `await message.reply(b"…")`.
@@ -136,7 +134,8 @@ class MessageExt(ClientPart):
     Attributes:
         physical_offset: commitlog offset of the record, bytes.
         store_size: bytes of the record.
-        body: decompressed; as stored if `unpack_error` is set.
+        body: decompressed; as stored if it is damaged or too large, see `unpack_error`. If a
+            consumer lacks the library for it, reading it raises `MissingLibrary`.
         born_timestamp_ms, store_timestamp_ms: ms since 1970, by the client's and broker's clock.
         born_host, store_host: "ip:port".
         reconsume_times: how often consumers gave it back.
@@ -146,6 +145,7 @@ class MessageExt(ClientPart):
         unpack_error: why `body` could not be decompressed: it is damaged, too large, or
             needs a library that is not installed. Empty for every other message, so that
             `if message.unpack_error:` finds those that a program cannot read.
+        deserializer: turns the body into `value`. A pickle has only its name.
     """
 
     topic: str
@@ -169,6 +169,9 @@ class MessageExt(ClientPart):
     offset_msg_id: str
     broker_name: str = ""
     unpack_error: str = ""
+    deserializer: Callable[[bytes], Any] | str | None = field(
+        default=None, repr=False, compare=False
+    )
 
     @property
     def key(self) -> str:
@@ -185,10 +188,59 @@ class MessageExt(ClientPart):
         """The body as the consumer's `deserializer` returns it; without one, the body.
 
         An error of the deserializer is raised here, in the handler, which can decide about it.
+
+        Raises:
+            CallerError: the message was pickled, as for a process pool, and has lost that function.
         """
-        deserializer = getattr(self, "deserializer", None)
+        deserializer = self.deserializer
         if deserializer is None:
             return self.body
+        if isinstance(deserializer, str):
+            raise CallerError(
+                f"message {self.msg_id} was pickled, and has lost its deserializer {deserializer}."
+                " Pass message.value instead of the message, or deserialize message.body here"
+            )
         if not hasattr(self, "_value"):
             self._value = deserializer(self.body)
         return self._value
+
+    def _fields(self) -> dict[str, Any]:
+        return {
+            f.name: self._raw_body if f.name == "body" else getattr(self, f.name)
+            for f in fields(self)
+        }
+
+    def __copy__(self) -> Self:
+        twin = type(self)(**self._fields(), deserializer=self.deserializer)
+        if hasattr(self, "_value"):
+            twin._value = self._value
+        return twin
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
+        twin = type(self)(**deepcopy(self._fields(), memo), deserializer=self.deserializer)
+        memo[id(self)] = twin
+        # A value that is missing, or that cannot be copied, is deserialized at its first use.
+        with suppress(Exception):
+            twin._value = deepcopy(self._value, memo)
+        return twin
+
+    def __getstate__(self) -> tuple[None, dict[str, Any]]:
+        """Return the state for a pickle; neither a deserializer nor a value need be picklable."""
+        name = self.deserializer
+        if name is None:
+            return None, self._fields()
+        if not isinstance(name, str):
+            name = getattr(name, "__qualname__", type(name).__qualname__)
+        return None, self._fields() | {"deserializer": name}
+
+    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
+        for name, value in ({"deserializer": None} | state[1]).items():
+            setattr(self, name, value)
+
+
+MessageExt._raw_body = vars(MessageExt)["body"]
+# As an `InitVar`, `replace` keeps the deserializer, and `asdict` omits it. Declaring it so would
+# cost a call of `__post_init__` for each message.
+MessageExt.__dataclass_fields__.update(
+    make_dataclass("_", [("deserializer", InitVar, None)]).__dataclass_fields__  # type: ignore[attr-defined]
+)
