@@ -1,6 +1,7 @@
 """The access control that a broker's configuration asks for."""
 
 import logging
+import os
 from pathlib import Path
 
 from ledgermq.base.confidential import Confidential
@@ -8,7 +9,7 @@ from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.base.private_files import GROUP_AND_OTHERS, close, close_folder
 from ledgermq.process.user_keys import INNER_KEY
 from ledgermq.remoting.acl.access import Access, secret_warning
-from ledgermq.remoting.acl.rule_files import FILE
+from ledgermq.remoting.acl.rule_files import FILE, RuleFiles, find_folder
 from ledgermq.remoting.acl.users import User, user_of
 
 from .fields import BrokerConfig
@@ -55,6 +56,26 @@ def initial_users(config: BrokerConfig, access: Access) -> list[User]:
             except PeerError as e:
                 log.warning("account %s of plain_acl.yml cannot become a user: %s", name, e.remark)
     return users
+
+
+def migration_problems(config: BrokerConfig) -> list[str]:
+    """Return why `migrateAuthFromV1Enabled` would not create a user for each file account."""
+    if not config.migrate_auth_from_v1_enabled:
+        return []
+    try:
+        folder = find_folder(config.file, os.environ.get("ROCKETMQ_HOME"))
+        accounts = RuleFiles(folder).rules.accounts if folder else {}
+    except CallerError as e:
+        return [f"no user would be created: {e}"]
+    if not accounts:
+        return [f"there is no account of {FILE} to migrate. Write the accounts, or remove this key"]
+    problems = []
+    for name, account in accounts.items():
+        try:
+            user_of(account)
+        except PeerError as e:
+            problems.append(f"account {name} of {FILE} cannot become a user: {e.remark}")
+    return problems
 
 
 def secret_files(config: BrokerConfig, access: Access) -> list[Path]:

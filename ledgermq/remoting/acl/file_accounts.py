@@ -92,6 +92,7 @@ def _read_line(text: str) -> tuple[str, list[str]]:
 
 def _actions(text: str) -> list[str]:
     words = {word.strip() for word in text.split("|")}
+    words = set(_ACTIONS) if words == {"ALL"} else words
     if words != {"DENY"} and not words <= _ACTIONS.keys():
-        raise ValueError(f"{text.strip()!r} is no permission: PUB, SUB, PUB|SUB or DENY")
+        raise ValueError(f"{text.strip()!r} is no permission: PUB, SUB, PUB|SUB, ALL or DENY")
     return [action for word, action in _ACTIONS.items() if word in words]

@@ -147,6 +147,35 @@ def test_check_counts_warnings_separately(
     assert summary == f"{conf}: no mistakes, 1 warning"
 
 
+ACCOUNT = (
+    "accounts:\n  - accessKey: booking\n    secretKey: long enough\n    topicPerms:\n      - T="
+)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (f"{ACCOUNT}EVERY\n", "'EVERY' is no permission"),
+        ("accounts:\n", "no account and no white address"),
+        ("globalWhiteRemoteAddresses:\n  - 10.0.0.1\n", "there is no account"),
+        (None, "there is no account"),
+        (f"{ACCOUNT}ALL\n", None),
+    ],
+)
+def test_check_fails_if_the_migration_would_create_no_user(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str | None, words: str | None
+) -> None:
+    conf = tmp_path / "broker.conf"
+    conf.write_text(
+        f"migrateAuthFromV1Enabled=true\nlistenPort={reserve_port(-2, 1)}\nnamesrvAddr=a:1\n"
+    )
+    if text:
+        (tmp_path / "plain_acl.yml").write_text(text)
+    code, lines, _ = run(capsys, "--check", "-c", str(conf))
+    assert code == (1 if words else 0)
+    assert not words or (lines[0].startswith(f"problem: {conf}:1: ") and words in lines[0])
+
+
 def test_check_finds_all_mistakes_at_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -75,7 +75,7 @@ def test_an_administrator_with_permissions_has_only_those() -> None:
         ({"accessKey": "short"}, "at least 7"),
         ({"secretKey": "tiny"}, "at least 7"),
         ({"topicPerms": ["A"]}, "NAME=PUB"),
-        ({"topicPerms": ["A=ALL"]}, "'ALL' is no permission"),
+        ({"topicPerms": ["A=ALL|DENY"]}, "DENY' is no permission"),
         ({"defaultGroupPerm": "pub"}, "'pub' is no permission"),
         ({"admin": "maybe"}, "admin"),
         ({"topicPerms": "A=SUB"}, "topicPerms"),
@@ -128,3 +128,13 @@ HEARTBEAT = HeartbeatData(
 )  # fmt: skip
 def test_what_a_request_needs(code: int, ext: dict[str, str], body: bytes, needs: object) -> None:
     assert list(code.row.permission.needs_of(request(code, ext, body))) == needs
+
+
+def test_all_is_pub_and_sub() -> None:
+    def rules(perm: str) -> object:
+        lines = {"defaultGroupPerm": perm, "topicPerms": [f"A={perm}"]}
+        return read_account(
+            {"accessKey": "booking", "secretKey": "long enough"} | lines
+        ).policy.rules
+
+    assert rules("ALL") == rules("PUB|SUB") != rules("PUB")
