@@ -52,7 +52,9 @@ class Retry(Decision):
 
     Args:
         delay: seconds, or a `timedelta`, up to 2 hours; None for the consumer's `retry_delay`.
-            Delays of more than 30 s are rounded up to 1, 2 … 10, 20, 30, 60 or 120 minutes.
+            An unordered `Consumer` rounds more than 30 s up to 1, 2 … 10, 20, 30, 60 or 120 min.
+            A batch without `messages` is split after at most 60 s, which uses no retry; the full
+            delay applies to each message that fails alone.
         messages: those of a batch that have failed. **All others are acknowledged,** so commit
             their work first. Later messages with the same ordered key come again, and use no retry.
             An empty list, or one with an object that is not in the batch, acknowledges nothing.

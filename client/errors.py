@@ -315,6 +315,18 @@ class WrongType(InvalidArgument, TypeError):
     """
 
 
+class MissingLibrary(ClientError):
+    """A body is compressed, and this Python lacks the library, usually lz4.
+
+    A handler or a loop does not get such a message: its delivery fails with this error. After
+    `receive`, `poll` and `read`, its `body` and `value` raise the error.
+
+    Example:
+        except MissingLibrary as error:
+            sys.exit(error.next_step)
+    """
+
+
 class BackgroundFailure(ClientError):
     """A background job of the client failed; `__cause__` is the original exception.
 

@@ -5,7 +5,7 @@ from typing import NamedTuple, Self
 
 from ledgermq.base.logger import get_logger
 
-from .errors import WrongType
+from .errors import InvalidArgument, WrongType
 
 log = get_logger(__name__)
 
@@ -33,11 +33,14 @@ def check_queue(queue: object) -> None:
     """Check an argument that names a queue.
 
     Raises:
-        WrongType: for example a tuple.
+        InvalidArgument: for example a tuple, or an id below 0.
     """
     if not isinstance(queue, MessageQueue):
         kind = type(queue).__name__
         raise WrongType(f"a queue of type {kind}", "Give a MessageQueue, one of queues(topic)")
+    # Brokers take an id below 0 for any queue.
+    if not (hasattr(queue.queue_id, "__index__") and 0 <= queue.queue_id < 1 << 31):
+        raise InvalidArgument(f"queue_id={queue.queue_id!r}", "Give one of queues(topic)")
 
 
 class SendStatus(IntEnum):

@@ -18,6 +18,7 @@ from ledgermq.remoting.headers.send import LayoutChangedResponse, SendMessageReq
 from ledgermq.remoting.message import decode_properties
 from ledgermq.remoting.message.batch import ITEM_FIXED_BYTES
 from ledgermq.remoting.message.priority import PRIORITY, level_of
+from ledgermq.remoting.message.properties import PropertyName, whole_number
 from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.names import INTERNAL_TOPIC, PERM_WRITE, RESTORE_GROUP
 
@@ -54,6 +55,17 @@ def check_message(config: BrokerConfig, sys_flag: int, properties: str) -> None:
             " property TRAN_MSG, and rejectTransactionMessage=false",
         )
     check_properties(properties)
+
+
+def check_delay_level(config: BrokerConfig, properties: str) -> None:
+    """Reject a delay level above the highest, which RocketMQ's clients may use for that one."""
+    level = whole_number(property_value(properties, PropertyName.DELAY) or "")
+    if level > (count := len(config.message_delay_levels_ms)):
+        raise PeerError(
+            ResponseCode.MESSAGE_ILLEGAL,
+            f"delay_level={level}, but this broker has {count} levels (messageDelayLevel). Give a"
+            " lower level, or delay=",
+        )
 
 
 def check_batch(config: BrokerConfig, topic: str, body_bytes: int, count: int) -> None:

@@ -207,6 +207,12 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Subscribe to these names, or let them expire: mqadmin updateTopic -t {topic} -c CLUSTER -a"
         " +lite.topic.expiration=60",
     ),
+    Kind.MISSING_LIBRARY: (
+        "has a member that lacks a compression library",
+        "Each message that needs the library fails there, and finally becomes a dead letter",
+        "Install the library as the evidence says. Then replay the dead letters: mqadmin"
+        " replayDeadLetters -g {group}",
+    ),
     Kind.OUTDATED_CLIENT: (
         "has a gRPC client that can reorder messages when it shuts down",
         "It reports its end before it handles its prefetched messages, so mqproxy can only estimate"
@@ -240,7 +246,13 @@ _SKIP_KEY: Final = (
     "Only these keys wait. Fix their handler, or give it a timeout. To dead-letter the oldest"
     " message: mqadmin skipKey -g {group} -t {topic} -k {key}"
 )
-_NOTES: Final = Kind.UNREAD_NAMES, Kind.OUTDATED_CLIENT, Kind.REMOVED_WHILE_IDLE, Kind.DROPPED_TOPIC
+_NOTES: Final = (
+    Kind.UNREAD_NAMES,
+    Kind.MISSING_LIBRARY,
+    Kind.OUTDATED_CLIENT,
+    Kind.REMOVED_WHILE_IDLE,
+    Kind.DROPPED_TOPIC,
+)
 _NEWER: Final = ("has the problem {kind}", "A newer broker reports it", "Upgrade this program")
 
 

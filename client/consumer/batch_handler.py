@@ -2,8 +2,7 @@
 
 from collections.abc import Callable
 
-from ledgermq.client.arguments import Seconds, pause_s
-from ledgermq.client.errors import InvalidArgument, WrongType
+from ledgermq.client.arguments import Seconds, pause_s, whole_number
 from ledgermq.remoting.message import MessageExt
 
 from .handler import check_handler
@@ -35,15 +34,9 @@ class BatchHandler[M: MessageExt]:
         self, function: Callable[[list[M]], object], *, max_size: int = 100, max_wait: Seconds = 0
     ) -> None:
         check_handler(function)
-        if not isinstance(max_size, int):
-            raise WrongType(f"max_size of type {type(max_size).__name__}", "Give a whole number")
-        if not 0 < max_size <= MAX_SIZE:
-            raise InvalidArgument(f"max_size={max_size}", f"Give 1 to {MAX_SIZE}")
         self.function = function
-        self.max_size = max_size
-        self.max_wait = pause_s("max_wait", max_wait)
-        if not self.max_wait <= MAX_WAIT_S:
-            raise InvalidArgument(f"max_wait={max_wait}", f"Give seconds, 0 to {MAX_WAIT_S}")
+        self.max_size = whole_number("max_size", max_size, 1, MAX_SIZE)
+        self.max_wait = pause_s("max_wait", max_wait, MAX_WAIT_S)
 
     def __call__(self, message: M) -> object:
         """Call the function with a batch of one message."""

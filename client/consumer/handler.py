@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from functools import lru_cache, partial
 from types import CodeType, FunctionType, MethodType
-from typing import Any, SupportsFloat
+from typing import Any
 
 from ledgermq.base.logger import get_logger
-from ledgermq.client.arguments import Seconds, to_seconds
+from ledgermq.client.arguments import Seconds, count_limit, to_seconds, whole_number
 from ledgermq.client.decisions import Decision, combined, forget_names
 from ledgermq.client.errors import InvalidArgument, WrongType
 from ledgermq.remoting.message import MessageExt
@@ -19,7 +19,6 @@ _GENERATOR_REFUSED = "a handler with `yield`, whose body a call does not run", "
 
 # Upstream's maxReconsumeTimes: after so many failures a message goes to %DLQ%group.
 MAX_RETRIES = 16
-_MAX_INT32 = 2**31 - 1
 
 Handler = Callable[[MessageExt], Awaitable[object] | object]
 # The argument of a handler's function.
@@ -51,24 +50,12 @@ def check_handler(handler: Any) -> None:
 
 def checked_concurrency(concurrency: Any, limit: int = 1_000_000) -> int:
     """Return the argument `concurrency` of a consumer, a whole number up to `limit`."""
-    return _whole_number("concurrency", concurrency, 1, limit)
+    return whole_number("concurrency", concurrency, 1, limit)
 
 
 def checked_retries(max_retries: Any) -> int:
     """Return the argument `max_retries` of a consumer; brokers accept no more than 31 bits."""
-    if isinstance(max_retries, SupportsFloat) and float(max_retries) > _MAX_INT32:
-        return _MAX_INT32
-    return _whole_number("max_retries", max_retries, 0, _MAX_INT32)
-
-
-def _whole_number(name: str, value: Any, least: int, most: int) -> int:
-    next_step = f"Give a whole number from {least} to {most:,}"
-    if not isinstance(value, SupportsFloat):
-        raise WrongType(f"{name} of type {type(value).__name__}", next_step)
-    number = float(value)
-    if not (least <= number <= most and number.is_integer()):
-        raise InvalidArgument(f"{name}={value}", next_step)
-    return int(number)
+    return count_limit("max_retries", max_retries, 0)
 
 
 def handler_timeout_s(timeout: Seconds | None) -> float | None:

@@ -11,6 +11,7 @@ from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import Subscription
+from ledgermq.client.unreadable import guard_body
 from ledgermq.remoting import header_json
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, next_opaque
@@ -102,8 +103,9 @@ class PullReply(msgspec.Struct):
         for message in messages:
             message.broker_name = name
             message.replier = self.replier
-            if deserializer is not None:
-                message.deserializer = deserializer
+            message.deserializer = deserializer
+            if message.unpack_error:
+                guard_body(message)
             # Show the original topic of a redelivered message, not the retry topic.
             if message.topic.startswith(RETRY_PREFIX):
                 message.topic = message.properties.get(PropertyName.RETRY_TOPIC, message.topic)

@@ -151,7 +151,7 @@ class QueueCalls(LeaderCalls):
             subscription,
             max_messages,
             suspend_ms,
-            self._reply,
+            self.reply,
             self._deserializer,
         )
 
@@ -201,7 +201,8 @@ class QueueCalls(LeaderCalls):
             raise outcome
         return outcome
 
-    def _reply(self, message: MessageExt, body: bytes | str) -> Any:
+    def reply(self, message: MessageExt, body: bytes | str) -> Any:
+        """Reply to a request message; see `MessageExt.reply`."""
         return self._instance.transport.run(
             lambda: send_reply(self._replies, self.group, message, body, _REPLY_TIMEOUT_MS)
         )

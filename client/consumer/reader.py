@@ -1,10 +1,18 @@
 """Reads any queue from any offset, without a consumer group."""
 
+import asyncio
 from abc import ABC, abstractmethod
 from typing import Self, override
 
-from ledgermq.base.clock import wall_ms
-from ledgermq.client.arguments import Seconds, to_ms
+from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.client.arguments import (
+    MAX_INT64,
+    Seconds,
+    count_limit,
+    to_ms,
+    to_wait_ms,
+    whole_number,
+)
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls
 from ledgermq.client.outgoing import check_topic
@@ -16,10 +24,12 @@ from ledgermq.client.subscription import SQL, TAG, Subscription
 from ledgermq.remoting.names import TOOLS_GROUP
 
 from .pulls import Pulled
-from .queue_calls import QueueCalls
+from .queue_calls import SUSPEND_MS, QueueCalls
 
 DEFAULT_TIMEOUT_S = 3.0
 PULL_BATCH = 32
+# The pause of `read` after an empty response for which the broker has not waited.
+_PAUSE_MS = 50
 
 
 class QueueReads(ABC):
@@ -86,19 +96,29 @@ class QueueReads(ABC):
         """
         self._use()
         check_queue(queue)
-        suspend_ms = to_ms("timeout", timeout, least_ms=0)
+        offset, most = (
+            whole_number("offset", offset, -MAX_INT64, MAX_INT64),
+            count_limit("max", max),
+        )
+        deadline_ms = mono_ms() + to_wait_ms("timeout", timeout)
         expression, kind = (tags, TAG) if sql is None else (sql, SQL)
         subscription = Subscription(queue.topic, expression, wall_ms(), kind)
         self._before_read(queue)
         end = None
         while True:
+            asked_ms = mono_ms()
+            suspend_ms = sorted((0, deadline_ms - asked_ms, SUSPEND_MS))[1]  # brokers limit it
             reply = await self._calls.pull(
-                queue, offset, subscription, max_messages=max, suspend_ms=suspend_ms
+                queue, offset, subscription, max_messages=most, suspend_ms=suspend_ms
             )
             pulled = reply.result()
             end = end or pulled.max_offset
-            if pulled.messages or pulled.moved or not offset < pulled.next_offset < end:
+            left_ms = deadline_ms - mono_ms()
+            is_at_end = not offset < pulled.next_offset < end
+            if pulled.messages or pulled.moved or (is_at_end and left_ms <= 0):
                 return pulled
+            if pulled.next_offset <= offset and mono_ms() - asked_ms < _PAUSE_MS:
+                await asyncio.sleep(min(_PAUSE_MS, left_ms) / 1000)
             offset = pulled.next_offset
 
     async def min_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:

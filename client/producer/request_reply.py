@@ -14,6 +14,7 @@ from ledgermq.client.errors import ClientError, InvalidArgument
 from ledgermq.client.ids import id_maker
 from ledgermq.client.outgoing import Outgoing, body_bytes, prepare
 from ledgermq.client.result import MessageQueue
+from ledgermq.client.unreadable import guard_body
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -73,30 +74,29 @@ class OpenRequests:
         if waiting is None or waiting.done():
             return response(ResponseCode.SYSTEM_ERROR, "no request waits for this reply any more")
         body, problem = unpack_body(command.body, header.sys_flag)
-        waiting.set_result(
-            MessageExt(
-                topic=header.topic,
-                queue_id=header.queue_id,
-                queue_offset=0,
-                physical_offset=0,
-                store_size=len(command.body),
-                body=body,
-                tag=properties.get(PropertyName.TAGS, ""),
-                keys=split_keys(properties.get(PropertyName.KEYS, "")),
-                properties=properties,
-                flag=header.flag,
-                sys_flag=header.sys_flag,
-                born_timestamp_ms=header.born_timestamp,
-                store_timestamp_ms=header.store_timestamp,
-                born_host=header.born_host,
-                store_host=header.store_host,
-                reconsume_times=header.reconsume_times or 0,
-                prepared_transaction_offset=0,
-                msg_id=properties.get(PropertyName.UNIQ_KEY, ""),
-                offset_msg_id="",
-                unpack_error=problem,
-            )
+        reply = MessageExt(
+            topic=header.topic,
+            queue_id=header.queue_id,
+            queue_offset=0,
+            physical_offset=0,
+            store_size=len(command.body),
+            body=body,
+            tag=properties.get(PropertyName.TAGS, ""),
+            keys=split_keys(properties.get(PropertyName.KEYS, "")),
+            properties=properties,
+            flag=header.flag,
+            sys_flag=header.sys_flag,
+            born_timestamp_ms=header.born_timestamp,
+            store_timestamp_ms=header.store_timestamp,
+            born_host=header.born_host,
+            store_host=header.store_host,
+            reconsume_times=header.reconsume_times or 0,
+            prepared_transaction_offset=0,
+            msg_id=properties.get(PropertyName.UNIQ_KEY, ""),
+            offset_msg_id="",
+            unpack_error=problem,
         )
+        waiting.set_result(guard_body(reply))
         return response(ResponseCode.SUCCESS)
 
 

@@ -14,6 +14,8 @@ from ledgermq.client.consumer.batch_handler import BatchHandler
 from ledgermq.client.consumer.handler import check_handler, check_outcome
 from ledgermq.client.consumer.handlers.batches import Batches
 from ledgermq.client.errors import ClientClosed, WrongType
+from ledgermq.client.unreadable import check_readable
+from ledgermq.remoting.message import MessageExt
 
 from .message_loop import Handoff, MessageLoop
 
@@ -35,6 +37,8 @@ def check_blocking_handler(handler: Callable[..., object]) -> None:
 
 def call_blocking_handler(handler: Callable[[Any], object], message: Any) -> None:
     """Call the handler, and raise if its result must not acknowledge the message."""
+    if type(message) is not MessageExt:
+        check_readable(message)
     if (outcome := handler(message)) is None:
         return
     if inspect.iscoroutine(outcome):
@@ -59,7 +63,10 @@ class HandlerThreads:
             Batches(handoff.work, handler) if isinstance(handler, BatchHandler) else None
         )
         self._name = name
-        self._loops = [MessageLoop(handoff, self._consume.__code__) for _ in range(concurrency)]
+        self._loops = [
+            MessageLoop(handoff, self._consume.__code__, is_for_handler=True)
+            for _ in range(concurrency)
+        ]
         # A thread holds its lock while it calls the handler.
         self._locks = [threading.Lock() for _ in self._loops]
         self._threads: list[threading.Thread] = []
@@ -134,10 +141,10 @@ class HandlerThreads:
                 with lock:
                     call(handler, message)
             except (Exception, asyncio.CancelledError) as e:  # noqa: BLE001 (the application's code)
-                self._fail(loop, e)
+                loop.fail(e)
             except BaseException as e:
                 with suppress(ClientClosed):
-                    self._fail(loop, RuntimeError(f"the handler has raised {e!r}"))
+                    loop.fail(RuntimeError(f"the handler has raised {e!r}"))
                 raise
 
     def _consume_batches(self, batches: Batches[Any], lock: threading.Lock) -> None:
@@ -157,8 +164,3 @@ class HandlerThreads:
                     in_loop(partial(batches.settle_exit, owner, e))
                 raise
             in_loop(partial(batches.settle, owner, error))
-
-    def _fail(self, loop: MessageLoop, error: BaseException) -> None:
-        received, loop.received = loop.received, None
-        if received is not None:  # else the handler has closed the consumer
-            self._handoff.thread().call(partial(self._handoff.work.fail, received, error))

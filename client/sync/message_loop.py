@@ -21,6 +21,7 @@ from ledgermq.client.consumer.handlers.loop_exit import outcome_of
 from ledgermq.client.consumer.handlers.ready_queue import Delivery
 from ledgermq.client.consumer.handlers.work import Work
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
+from ledgermq.client.unreadable import UnreadableMessage
 
 from .loop_thread import LoopThread
 from .message import MessageExt
@@ -104,6 +105,7 @@ class MessageLoop:
 
     Args:
         loop_code: see `outcome_of`.
+        is_for_handler: also return unreadable messages, so that hooks see their failure.
 
     Attributes:
         received: the message that the loop body has.
@@ -111,7 +113,10 @@ class MessageLoop:
         is_cancelled: the loop ends instead of taking another message.
     """
 
-    def __init__(self, handoff: Handoff, loop_code: CodeType) -> None:
+    def __init__(
+        self, handoff: Handoff, loop_code: CodeType, *, is_for_handler: bool = False
+    ) -> None:
+        self._is_for_handler = is_for_handler
         self.received: Delivery | None = None
         self.thread_id = 0
         self.is_cancelled = False
@@ -136,7 +141,12 @@ class MessageLoop:
             if mono_ms() >= handoff.overdue_ms:
                 handoff.flush()
         try:
-            return (self._take() or self._wait()).message  # type: ignore[return-value]
+            while type(message := (self._take() or self._wait()).message) is UnreadableMessage:
+                if self._is_for_handler:
+                    break
+                with suppress(ClientClosed):  # `_take` ends the loop
+                    self.fail(message.error())
+            return message  # type: ignore[return-value]
         except BaseException:  # such as Ctrl-C: the loop body has not seen the message
             self.settle(handoff.work.put_back)
             raise
@@ -145,6 +155,12 @@ class MessageLoop:
         if self.received is not None:
             outcome = outcome_of(self.received.message, self._loop_code)
             self.settle(partial(self._handoff.work.end_loop, outcome=outcome))
+
+    def fail(self, error: BaseException) -> None:
+        """Retry or dead-letter the unfinished message, if there is one."""
+        received, self.received = self.received, None
+        if received is not None:
+            self._handoff.thread().call(partial(self._handoff.work.fail, received, error))
 
     def settle(self, settle: Callable[[Delivery], None]) -> None:
         """Call `settle` in the event loop with the unfinished message, if there is one."""

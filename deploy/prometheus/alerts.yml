@@ -81,7 +81,7 @@ groups:
           description: "Start more consumers, up to the number of queues, or raise their concurrency."
 
       - alert: LedgermqConsumersFaulty
-        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|holds_disk|filling_disk|removed_messages|removed_while_idle|dropped_topic|unread_names|outdated_client|idle_members"})
+        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|holds_disk|filling_disk|removed_messages|removed_while_idle|dropped_topic|unread_names|missing_library|outdated_client|idle_members"})
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -15,7 +15,7 @@ from kombu.utils.json import loads
 
 from ledgermq.base.tasks import start_task
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
-from ledgermq.client.errors import ClientError
+from ledgermq.client.errors import ClientError, MissingLibrary
 from ledgermq.remoting.message import MessageExt
 
 from .link import BUS, KEPT, STORED_IN, Link
@@ -71,8 +71,12 @@ class BoundQueue:
                     tried.set()
                     while True:
                         for message in await reader.receive(timeout=_POLL_S):
-                            await self._put(message, is_kept=message.topic == kept)
-                            await reader.ack(message)
+                            try:
+                                await self._put(message, is_kept=message.topic == kept)
+                            except MissingLibrary as e:  # the broker delivers it again
+                                log.warning("queue %s: %s", self._queue, e)
+                            else:
+                                await reader.ack(message)
                         self._outage.over()
             except ClientError as e:
                 tried.set()

@@ -15,8 +15,9 @@ from kombu.utils.json import loads
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.tasks import start_task
-from ledgermq.client.errors import ClientError
+from ledgermq.client.errors import ClientError, MissingLibrary
 from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.message import MessageExt
 
 from .link import STORED_IN, Link
 from .logs import log, outage_of
@@ -109,19 +110,19 @@ class Inbox:
             pause_s, self._offsets[bus] = _PAUSE_S, found.next_offset
             for message in found.messages:
                 if bus in self._first_queues or message.store_timestamp_ms >= self._since_ms:
-                    self._take(message.body)
+                    self._take(message)
             if found.messages:
                 for notify in self._link.listeners.get(self._queue, ()):
                     notify()
 
-    def _take(self, body: bytes) -> None:
+    def _take(self, message: MessageExt) -> None:
         try:
-            payload = loads(body)
+            payload = loads(message.body)
             sent_to = payload["properties"]["delivery_info"]
             payload["properties"].pop(STORED_IN, None)
             exchange, key = sent_to["exchange"], sent_to["routing_key"]
             # Tags of different names can be equal.
             if self._bindings.matches(exchange, key) if exchange else key == self._queue:
                 self.messages.append(payload)
-        except (ValueError, KeyError, TypeError) as e:
+        except (ValueError, KeyError, TypeError, MissingLibrary) as e:
             log.warning("queue %s: ignoring a message not in Kombu's format: %r", self._queue, e)

@@ -10,6 +10,7 @@ from kombu.utils.url import parse_url
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.client.sources import Sources
+from ledgermq.remoting.headers.pop import MAX_INVISIBLE_S
 
 SCHEMES: Final = ("ledgermq", "ledgermqs")
 DEFAULT_PORT: Final = 9876
@@ -64,7 +65,7 @@ class Options:
         retries = options.get("max_retries")
         retries = min(retries, _MAX_INT) if isinstance(retries, int) else 0
         return cls(
-            number("invisible", int | float, _MIN_INVISIBLE_S, _MAX_INT, cls.invisible_s),
+            number("invisible", int | float, _MIN_INVISIBLE_S, MAX_INVISIBLE_S, cls.invisible_s),
             number("queues", int, 1, _MAX_INT, cls.queues),
             number("send_timeout", int | float, 0.1, SEND_S),
             number("max_redeliveries", int, 0, _MAX_INT),

@@ -10,6 +10,7 @@ from ledgermq.process.daemon import tune_malloc
 from ledgermq.process.program import OnePortProgram
 from ledgermq.process.reading import Reading
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.message.compression import missing_libraries
 
 from .app import ProxyApp
 from .config import ProxyConfig, default_file, read_config, relay_keys
@@ -75,6 +76,9 @@ class _Endpoint(OnePortProgram[ProxyConfig]):
     def prepare(self, reading: Reading[ProxyConfig]) -> None:
         if reading.config.enable_remoting_relay:  # it copies whole reads, as a broker does
             tune_malloc()
+        if reading.config.enable_grpc and (missing := missing_libraries(of_all=True)):
+            text = f"this Python lacks {missing}, so gRPC consumers get no message that is"
+            self.reporter.warn([f"{text} compressed with it; these become dead letters"])
         super().prepare(reading)
 
     @override

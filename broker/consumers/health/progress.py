@@ -56,6 +56,7 @@ class Progress(NamedTuple):
         crashes: see `Restarts.causes`.
         crashing: see `crashing_message`.
         upgrades: see `ClientTable.upgrades`; None if the group is not ordered.
+        lacking: see `ClientTable.lacking`.
         removed, threatened: see `RemovedMessages`.
         holding: see `Holds.causes`.
         unsubscribed, dropped: see `Survey`.
@@ -76,6 +77,7 @@ class Progress(NamedTuple):
     crashes: Sequence[Cause] = ()
     crashing: Cause | None = None
     upgrades: dict[str, str] | None = None
+    lacking: dict[str, str] | None = None
     removed: Sequence[Cause] = ()
     threatened: Sequence[Cause] = ()
     holding: Sequence[Cause] = ()
@@ -104,6 +106,12 @@ class Progress(NamedTuple):
         if self.upgrades:
             releases = ", ".join(sorted(set(self.upgrades.values()))[:_MAX_CLIENTS])
             yield Cause(clients=sorted(self.upgrades), detail=f"use {releases} or later")
+
+    def a_client_lacks_a_library(self) -> Iterator[Cause]:
+        """Yield a cause if members cannot decompress some messages."""
+        if self.lacking:
+            libraries = "; ".join(sorted(set(self.lacking.values()))[:_MAX_CLIENTS])
+            yield Cause(clients=sorted(self.lacking), detail=f"install {libraries}")
 
     def a_member_may_not_pull(self) -> Iterator[Cause]:
         """Yield a cause if a group by key rejects the pulls of a member."""

@@ -151,6 +151,7 @@ OF_PROGRESS: Final[Sequence[Rule[Progress, Iterable[Cause]]]] = (
     Rule(lambda progress: progress.losses(Kind.REMOVED_WHILE_IDLE), 0, Kind.REMOVED_WHILE_IDLE),
     Rule(Progress.a_topic_is_dropped, 0, Kind.DROPPED_TOPIC),
     Rule(Progress.names_lack_a_subscriber, STUCK, Kind.UNREAD_NAMES),
+    Rule(Progress.a_client_lacks_a_library, 0, Kind.MISSING_LIBRARY),
     Rule(Progress.a_client_is_outdated, 0, Kind.OUTDATED_CLIENT),
 )
 

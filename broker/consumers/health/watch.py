@@ -337,6 +337,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
             crashing=crashing,
             skipped=self._obstacles.skipped(group),
             upgrades=self._clients.upgrades(group) if is_ordered else None,
+            lacking=self._clients.lacking(group),
             removed=list(self.removed.causes(group)),
             threatened=await self.removed.threat(group, track.readings, queues),
             holding=self.holds.causes(group),

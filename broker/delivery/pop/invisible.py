@@ -16,13 +16,13 @@ from sortedcontainers import SortedKeyList
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.headers.pop import MAX_INVISIBLE_S
 
 from .keys.rows import RowChanges
 from .lease_states import State
 from .ordered_leases import OrderedLease
 
-# Source: maxInvisibleTimeMills of RocketMQ's proxy.
-_MAX_INVISIBLE_MS: Final = 12 * 3_600_000
+_MAX_INVISIBLE_MS: Final = MAX_INVISIBLE_S * 1000
 # Greater than every log position: the messages of an ordered pop stay in their queue.
 _NO_POSITION: Final = 1 << 62
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from ledgermq.client.decisions import Reject, Retry
+from ledgermq.client.errors import MissingLibrary
 
 from .ready_queue import Delivery
 
@@ -32,7 +33,7 @@ _ROW_ERRORS: Final = {"DataError", "IntegrityError", "IntegrityConstraintViolati
 
 def is_about_data(error: BaseException) -> bool:
     """Return whether an error shows a bad message, which must not slow the worker."""
-    if isinstance(error, Reject | ValueError | LookupError | TypeError):
+    if isinstance(error, Reject | MissingLibrary | ValueError | LookupError | TypeError):
         return not isinstance(error, OSError)  # an invalid certificate is also a ValueError
     return any(kind.__name__ in _ROW_ERRORS for kind in type(error).__mro__)
 

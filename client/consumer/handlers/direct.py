@@ -5,6 +5,7 @@ from collections.abc import Callable
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.client.decisions import Decision
+from ledgermq.client.unreadable import guard_body
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
@@ -27,8 +28,7 @@ async def process_directly(
             f" `serve`) can be given a message. {OTHER_WAY}",
         )
     [message] = decode_records(command.body)
-    if deserializer is not None:
-        message.deserializer = deserializer
+    guard_body(message).deserializer = deserializer
     result = ConsumeMessageDirectlyResult()
     begin_ms = mono_ms()
     try:

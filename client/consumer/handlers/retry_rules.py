@@ -5,15 +5,18 @@ from traceback import format_exception_only
 from typing import NamedTuple
 
 from ledgermq.base.logger import get_logger
-from ledgermq.client.decisions import Reject, Retry
+from ledgermq.client.arguments import Seconds, pause_s
+from ledgermq.client.decisions import DELAY_LEVELS_S, Reject, Retry
 from ledgermq.remoting.message import MessageExt
 
 log = get_logger(__name__)
 
 # Up to this delay a message waits in this process, longer ones at the broker.
 MAX_LOCAL_DELAY_S = 30.0
+# Doubling ends here; a longer `retry_delay` stays as it is.
+_MAX_DOUBLED_S = 30.0
 # Limits the power of two; after this many doublings every practical delay is over the maximum.
-_MAX_DOUBLINGS = 15
+_MAX_DOUBLINGS = 64
 _MAX_ERROR_CHARS = 300
 
 
@@ -49,7 +52,7 @@ class RetryRules(NamedTuple):
         if isinstance(error, Retry) and error.delay is not None:
             return _Plan(error.delay)
         delay_s = self.retry_delay_s * 2.0 ** min(failures, _MAX_DOUBLINGS)
-        return _Plan(min(delay_s, MAX_LOCAL_DELAY_S))
+        return _Plan(min(delay_s, max(self.retry_delay_s, _MAX_DOUBLED_S)))
 
     def log(self, what: str, message: MessageExt, error: BaseException, plan: _Plan) -> None:
         """Log a failure and its plan; `what` names the message."""
@@ -63,6 +66,11 @@ class RetryRules(NamedTuple):
         log.log(
             level, text, what, *deliveries, error, following, exc_info=None if decided else error
         )
+
+
+def retry_delay_s(retry_delay: Seconds) -> float:
+    """Return the checked argument `retry_delay` of a consumer."""
+    return pause_s("retry_delay", retry_delay, DELAY_LEVELS_S[-1])
 
 
 def summary(error: BaseException | None) -> str | None:

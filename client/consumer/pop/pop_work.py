@@ -162,4 +162,5 @@ class PopWork(Work[Leased]):
                 await self._pops.names.leave()
         finally:
             self._leases.close()
+            self._pops.calls.close()
             await self.inbox.instance.close()

@@ -58,7 +58,7 @@ def link(arrived: list[Leased], per_key: int, batch_size: int) -> None:
         elif (
             own[0].expiries
             or len(own) >= min(per_key, _BACKLOG_COUNT)
-            or sum(len(e.message.body) for e in own) >= _BACKLOG_BYTES
+            or sum(len(e.message._raw_body) for e in own) >= _BACKLOG_BYTES
         ):
             max_batch = batch_size
         for leased, following in zip_longest(own, own[1:]):

@@ -10,6 +10,7 @@ import msgspec
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.logger import get_logger
+from ledgermq.client.arguments import MAX_INT64, count_limit
 from ledgermq.client.consumer.handlers.key_order import KeyOf
 from ledgermq.client.consumer.pulls import PullReply, PullTarget
 from ledgermq.client.consumer.queue_calls import QueueCalls
@@ -67,11 +68,19 @@ class Limits(NamedTuple):
     max_messages: int
     max_bytes: int
 
+    @classmethod
+    def of(cls, max_messages: int, max_bytes: int) -> Limits:
+        """Check the arguments of a consumer."""
+        return cls(
+            count_limit("max_cached_messages", max_messages),
+            count_limit("max_cached_bytes", max_bytes, most=MAX_INT64),
+        )
+
     @property
     def batch(self) -> int:
         """The maximum number of messages in one pull, by which it can exceed the limits."""
         share = min(self.max_messages // 4, self.max_bytes // _LIMIT_BYTES_PER_MESSAGE)
-        return min(max(share, _MIN_BATCH), _MAX_BATCH)
+        return min(max(share, _MIN_BATCH), _MAX_BATCH, self.max_messages)
 
 
 class Received(msgspec.Struct, eq=False):

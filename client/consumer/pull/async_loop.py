@@ -6,6 +6,7 @@ from typing import Any, Self
 
 from ledgermq.base.tasks import current_task_cancelled
 from ledgermq.client.consumer.handlers.loop_exit import Outcome, outcome_of
+from ledgermq.client.unreadable import UnreadableMessage
 from ledgermq.remoting.message import MessageExt
 
 from .assignment import Received
@@ -41,6 +42,9 @@ class AsyncLoop:
         # Try the fast path first: it saves a coroutine per message.
         following = None if received is None else self._messages.advance_now(received, self._task)
         if following is None:
+            following = await self._messages.advance(self._task)
+        while following is not None and type(following.message) is UnreadableMessage:
+            await self._messages.fail(following, following.message.error())
             following = await self._messages.advance(self._task)
         self._received = following
         if following is None:

@@ -93,7 +93,7 @@ class ProcessQueue:
             if message.queue_offset >= self.next_pull:
                 self._unacked[message.queue_offset] = self._added, message
                 self._added += 1
-                self.cached_bytes += len(message.body)
+                self.cached_bytes += len(message._raw_body)
                 self.next_pull = message.queue_offset + 1
                 new.append(message)
         if new:
@@ -123,7 +123,7 @@ class ProcessQueue:
         entry = self._unacked.pop(offset, None)
         if entry is None:
             return False
-        self.cached_bytes -= len(entry[1].body)
+        self.cached_bytes -= len(entry[1]._raw_body)
         if self.finished is not None:
             self.finished[offset] = _identity(entry[1])
         if offset > self._last_acked:  # noqa: PLR1730 (faster than max)

@@ -28,6 +28,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.client import UnregisterClientRequest
+from ledgermq.remoting.message.compression import missing_libraries
 from ledgermq.remoting.registry import ProcessorRegistry
 
 log = get_logger(__name__)
@@ -228,6 +229,7 @@ class Roster:
             message_model="CLUSTERING",
             consume_from_where="CONSUME_FROM_LAST_OFFSET",
             subscription_data_set=[s.to_data() for s in consumer.subscriptions.values()],
+            lmq_lacks=f"{missing} at mqproxy" if (missing := missing_libraries()) else None,
             lmq_upgrade=consumer.upgrade or None,
             lmq_never_popped=consumer.never_popped or None,
         )

@@ -60,6 +60,7 @@ class Kind(StrEnum):
     REMOVED_WHILE_IDLE = "removed_while_idle"
     DROPPED_TOPIC = "dropped_topic"
     UNREAD_NAMES = "unread_names"
+    MISSING_LIBRARY = "missing_library"
     OUTDATED_CLIENT = "outdated_client"
     IDLE_MEMBERS = "idle_members"
 

@@ -57,6 +57,7 @@ class ConsumerData(Body):
 
     Attributes:
         lmq_upgrade: ledgermq; the release that this gRPC client needs to keep order at a shutdown.
+        lmq_lacks: ledgermq; the compression libraries that the client or its `mqproxy` lacks.
         lmq_has_polled: ledgermq; whether the program of a `PullConsumer` has called `poll`.
         lmq_has_sought: ledgermq; it has called `seek` for a queue since its last commit.
         lmq_never_popped: ledgermq; the program of a simple consumer has asked for no message yet.
@@ -71,6 +72,7 @@ class ConsumerData(Body):
     subscription_data_set: list[SubscriptionData] = []
     unit_mode: bool = False
     lmq_upgrade: str | None = None
+    lmq_lacks: str | None = None
     lmq_has_polled: bool | None = None
     lmq_has_sought: bool | None = None
     lmq_never_popped: bool | None = None

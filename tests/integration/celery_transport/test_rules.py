@@ -124,7 +124,7 @@ def test_all_name_servers_of_a_url_have_one_virtual_host():
 @pytest.mark.parametrize(
     ("name", "value", "advice"),
     [
-        ("invisible", 1, "3 or more seconds"),
+        ("invisible", 1, "3 to 43200 seconds"),
         ("queues", "8", "1 or more as a whole number"),
         ("send_timeout", 0, "0.1 to 30 seconds"),
         ("send_timeout", float("nan"), "0.1 to 30 seconds"),

@@ -161,9 +161,9 @@ async def test_failed_redelivery_reports_how_far_it_came(where, admin):
 async def test_wrong_arguments_are_rejected():
     admin = Admin()
     for count in (0, 1001):
-        with pytest.raises(InvalidArgument, match="1 to 1000"):
+        with pytest.raises(InvalidArgument, match="1 to 1,000"):
             await admin.dead_letters("cg", max=count)
-    with pytest.raises(WrongType, match="since="):
+    with pytest.raises(WrongType, match="since of type str"):
         await admin.dead_letters("cg", since="latest")
     with pytest.raises(WrongType, match="dead_letters"):
         await admin.redeliver("cg")

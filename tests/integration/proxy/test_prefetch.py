@@ -1,6 +1,7 @@
 """What mqproxy gives each client library, so that order holds and a stuck key takes one slot."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from uuid import uuid4
@@ -11,6 +12,7 @@ from ledgermq import Admin
 from ledgermq.proxy.clients.prefetch import drain_ms
 from ledgermq.proxy.clients.traits import Traits, traits_of
 from ledgermq.proxy.schema import pb
+from ledgermq.remoting.message.compression import missing_libraries
 from tests.integration.broker.health.test_watch import finding
 from tests.support.brokers import GROUP, Brokers
 from tests.support.requests import group_request
@@ -181,3 +183,16 @@ async def test_health_names_the_release_that_an_ordered_push_consumer_needs(tmp_
             async with Admin(await endpoint.group.name_server()) as admin:
                 found = await finding(admin, "GT", "outdated_client")
     assert found.evidence == "use rocketmq-client-java 5.0.8 or later; client old"
+
+
+@thorough
+async def test_health_names_the_library_that_mqproxy_lacks(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "lz4.frame", None)
+    missing_libraries(of_all=True)  # as at the start of mqproxy
+    subscription = {"group": G, "subscriptions": [{"topic": T, "expression": {"expression": "*"}}]}
+    async with Endpoint(tmp_path, consumer_stuck_ms=450) as endpoint:
+        await create(endpoint, BY_KEY)
+        with endpoint.telemetry(pb.Settings(client_type=3, subscription=subscription)):
+            async with Admin(await endpoint.group.name_server()) as admin:
+                found = await finding(admin, "GT", "missing_library")
+    assert found.evidence.startswith("install lz4 (pip install 'ledgermq[lz4]') at mqproxy")

@@ -391,7 +391,7 @@ class TestRun:
             if message.body == b"0":
                 raise ValueError
 
-        async with consumer(cluster, retry_delay=60) as c:
+        async with consumer(cluster, retry_delay=30) as c:
             task = asyncio.create_task(c.run(handler))
             await until(lambda: len(seen) == 3 and not c.stats.in_progress)
             assert cluster.broker.count(BACK) == 0

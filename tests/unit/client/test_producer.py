@@ -305,7 +305,7 @@ class TestSendMany:
         await until(task.done)
 
     async def test_rejects_in_flight_of_zero(self, producer):
-        with pytest.raises(InvalidArgument, match="0 messages in flight"):
+        with pytest.raises(InvalidArgument, match="in_flight=0"):
             await producer.send_many("T", [b"x"], in_flight=0)
 
     async def test_accepts_an_iterator_of_mixed_bodies(self, producer, cluster):

@@ -179,7 +179,7 @@ class TestBackPressure:
 
     @pytest.mark.parametrize("in_flight", [0, -1])
     async def test_refuses_a_window_of_zero(self, cluster, in_flight):
-        with pytest.raises(ClientError, match="messages in flight"):
+        with pytest.raises(ClientError, match=f"in_flight={in_flight}"):
             producer(cluster, in_flight=in_flight)
 
 

@@ -7,6 +7,7 @@ import urllib.request
 
 import pytest
 
+from ledgermq.proxy import __main__ as program
 from ledgermq.proxy.__main__ import main
 from tests.support import free_ports
 from tests.support.output import read_line
@@ -83,3 +84,11 @@ def test_starts_serves_figures_and_stops(tmp_path):
     assert 'rocketmq_proxy_up{cluster="DefaultCluster",node_type="proxy"' in figures
     assert (process.returncode, out, err) == (0, "", "")
     assert line in (tmp_path / "proxy.log").read_text()
+
+
+def test_the_start_names_a_missing_library(monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "lz4.frame", None)
+    monkeypatch.setattr("ledgermq.process.program.wait_for_closing_ports", lambda *_: None)
+    endpoint = program._Endpoint()
+    endpoint.prepare(endpoint.read(None, endpoint.parser.read(["-n", "a:1"])[0]))
+    assert "lacks lz4 (pip install 'ledgermq[lz4]')" in capsys.readouterr().err

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.compiled import HOW_TO_COMPILE
 from ledgermq.remoting.bodies.route import IS_PURE
+from ledgermq.remoting.message.compression import missing_libraries
 
 from .finding import Finding
 
@@ -30,6 +31,11 @@ def findings(statuses: Mapping[str, object]) -> Iterator[Finding]:
 
 
 def notes(statuses: Mapping[str, object]) -> Iterator[str]:
-    """Yield a note about the brokers without C extensions."""
+    """Yield notes about brokers without C extensions, and about what this installation lacks."""
     if pure := [address for address, status in _own(statuses).items() if IS_PURE in status.table]:
         yield f"Note: the brokers at {', '.join(pure)} have no C extensions. {HOW_TO_COMPILE}."
+    if missing := missing_libraries(of_all=True):
+        yield (
+            f"Note: this installation lacks {missing}. Its consumers and its mqproxy cannot read"
+            " messages that are compressed with it."
+        )

@@ -46,7 +46,6 @@ TAKEN = {
     "forwarded from IPv6": forwarded(plain(), "[::1]:5"),
     "forwarded timer": forwarded(plain(i=KEY + "TIMER_DELAY_SEC\x0150")),
     "delay level": plain(i=KEY + "DELAY\x019\x02"),
-    "delay level above the last": plain(i="DELAY\x0199\x02"),
     "delay level 0": plain(i="DELAY\x010\x02"),
     "timer": plain(i=KEY + "TIMER_DELAY_MS\x015000\x02", f="1"),
     "timer without a key": plain(i="TIMER_DELAY_SEC\x013000\x02"),
@@ -64,6 +63,7 @@ TAKEN = {
     "half with a priority": plain(b="Levels", i=HALF + "_SYS_MSG_PRIORITY_\x013", f="4"),
 }
 LEFT = {
+    "delay level above the last": plain(i="DELAY\x0199\x02"),
     "priority is no number": plain(b="Levels", i=PRIORITY + "high"),
     "batch with priorities": batch(BatchItem(0, b"", f"{PRIORITY}1".encode()), b="Levels"),
     "body too large": plain(bytes(MAX_BODY + 1)),
