@@ -1,8 +1,8 @@
 """The checksum of all but the body of a master's record, as its last property. No I/O.
 
-RocketMQ's own CRC covers only the body. The property has the name that RocketMQ reserves for this,
-but its value also names the record's position and store time. Other servers copy the property like
-any other, and such a copy is unchecked, not damaged. docs/internals/formats.md has the bytes.
+RocketMQ's own CRC covers only the body. The property's value also names the record's position and
+store time. Other servers copy the property like any other, and such a copy is unchecked, not
+damaged. docs/internals/formats.md has the bytes.
 """
 
 import struct
@@ -10,9 +10,13 @@ from typing import Final
 
 from ledgermq.base.checksum import crc32
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.message import MAX_PROPERTIES_BYTES, PropertyName, SysFlag
+from ledgermq.remoting.message import MAX_PROPERTIES_BYTES, SysFlag
+from ledgermq.remoting.message.properties import CHECKSUM, CHECKSUMS
 
-_NAME: Final = f"{PropertyName.CRC32}\x01".encode()
+_NAME: Final = f"{CHECKSUM}\x01".encode()
+_NAMES: Final = tuple(f"{name}\x01".encode() for name in CHECKSUMS)
+# The end of both names; a rare first byte is found fastest.
+NAME_END: Final = _NAME[-2:]
 _PLACE_DIGITS, _CRC_DIGITS = 16, 8
 # The property before `sealed` has filled it in.
 _BLANK: Final = _NAME + b"0" * (_PLACE_DIGITS + _CRC_DIGITS) + b"\x02"
@@ -25,9 +29,9 @@ _STORE_TIME_AT, _BODY_AT, _V6_EXTRA_BYTES = 56, 88, 12
 
 def without_checksums(properties: bytes) -> bytes:
     """Remove each such property; a sender may have forwarded one."""
-    if _NAME not in properties:
+    if NAME_END not in properties:
         return properties
-    return b"\x02".join(one for one in properties.split(b"\x02") if not one.startswith(_NAME))
+    return b"\x02".join(one for one in properties.split(b"\x02") if not one.startswith(_NAMES))
 
 
 def with_blank(properties: bytes) -> bytes:
@@ -40,14 +44,14 @@ def with_blank(properties: bytes) -> bytes:
 def without_last(properties: bytes) -> bytes:
     """Return stored properties without what `with_blank` has added; a copy needs that room."""
     at = len(properties) - CHECKSUM_BYTES
-    is_last = at >= 0 and properties.startswith(_NAME, at) and (not at or properties[at - 1] == 2)
+    is_last = at >= 0 and properties.startswith(_NAMES, at) and (not at or properties[at - 1] == 2)
     return properties[:at] if is_last else properties
 
 
 def _value(record: bytes) -> bytes | None:
     """Return the right value of the property; None: the record does not end with one."""
     at = len(record) - CHECKSUM_BYTES
-    if at <= _BODY_AT or not record.startswith(_NAME, at):
+    if at <= _BODY_AT or not record.startswith(_NAMES, at):
         return None
     pos, flag = _POS_AND_FLAG.unpack_from(record)
     born_extra = _V6_EXTRA_BYTES if flag & SysFlag.BORN_HOST_V6 else 0

@@ -13,16 +13,14 @@ from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.forwarding import REPEAT_FIELD
 from ledgermq.remoting.headers.send import SendMessageRequest
-from ledgermq.remoting.message.properties import PropertyName, decode_properties
+from ledgermq.remoting.message.properties import CHECKSUMS, PropertyName, decode_properties
 from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.names import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 
 _WAITING_TOPICS: Final = frozenset({HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC})
 # Properties that differ between two attempts to send a delayed message: times, place, queue.
 # A master also replaces a checksum that the sender has forwarded.
-_ATTEMPT_PROPERTIES: Final = frozenset(
-    {HELD_UNTIL, TIMER_OUT, PropertyName.REAL_QID, PropertyName.CRC32}
-)
+_ATTEMPT_PROPERTIES: Final = frozenset({HELD_UNTIL, TIMER_OUT, PropertyName.REAL_QID, *CHECKSUMS})
 _COMPRESSION: Final = int(SysFlag.COMPRESSED | SysFlag.COMPRESSION_MASK)
 # gRPC clients set this property again in each attempt.
 _GRPC_BORN_TIME: Final = "BORN_TIMESTAMP"

@@ -45,6 +45,8 @@ cdef object _message(const uint8_t *p, Record *record):
     body, unpack_error = _copy(p + BODY_AT, load32(p + BODY_SIZE_AT)), ""
     if record.sys_flag & COMPRESSED:
         body, unpack_error = unpack_body(body, record.sys_flag)
+    if "__LMCRC#" in properties:
+        del properties["__LMCRC#"]
     if "__CRC32#" in properties:
         del properties["__CRC32#"]
     keys = properties.get("KEYS")

@@ -64,7 +64,10 @@ cdef bint fails_checksum(const uint8_t *p, int64_t size) noexcept nogil
 
 cdef inline bint is_checksum(const uint8_t *p) noexcept nogil:
     """Whether the name of a master's checksum is at `p`."""
-    return memcmp(p, b"__CRC32#\x01", CHECKSUM_NAME_BYTES) == 0
+    return (
+        memcmp(p, b"__LMCRC#\x01", CHECKSUM_NAME_BYTES) == 0
+        or memcmp(p, b"__CRC32#\x01", CHECKSUM_NAME_BYTES) == 0
+    )
 
 
 cdef inline bint is_v4(const uint8_t *p, const Record *record) noexcept nogil:

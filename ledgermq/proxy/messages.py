@@ -22,7 +22,7 @@ from ledgermq.remoting.message import (
 from ledgermq.remoting.message.compression import decompress_all
 from ledgermq.remoting.message.priority import MAX_PRIORITY, priority_of
 from ledgermq.remoting.message.priority import PRIORITY as PRIORITY_PROPERTY
-from ledgermq.remoting.message.properties import GRPC_SENDER, SENDER_ENDED
+from ledgermq.remoting.message.properties import CHECKSUM, GRPC_SENDER, SENDER_ENDED
 from ledgermq.remoting.names import lite_name_problem
 
 from .config import ProxyConfig
@@ -52,7 +52,7 @@ _RESERVED_NAMES: Final = """
 """
 RESERVED: Final = frozenset([*_RESERVED_NAMES.split(), PropertyName.EXPIRIES])
 # Consumers do not get these as user properties.
-HIDDEN: Final = RESERVED | {GRPC_SENDER, SENDER_ENDED}
+HIDDEN: Final = RESERVED | {CHECKSUM, GRPC_SENDER, SENDER_ENDED}
 _CONTROL: Final = re.compile(r"[\0-\x1f\x7f]")
 
 

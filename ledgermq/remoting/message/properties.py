@@ -18,6 +18,10 @@ _VALUE_END: Final = "\x02"
 GRPC_SENDER: Final = "__SENDER"
 # Marks the copies of a half message whose sender has finished without an outcome, or has gone.
 SENDER_ENDED: Final = "__ENDED"
+# A master's checksum, and its name in the records of 0.10.0, which Java refuses to send on. A
+# program may forward the first one, so it is not reserved. Their length and end are the same.
+CHECKSUM: Final = "__LMCRC#"
+CHECKSUMS: Final = (CHECKSUM, "__CRC32#")
 # Characters in each block of `java_hash_blocks`.
 HASH_BLOCK_CHARS: Final = 32
 _BLOCK_END = struct.Struct(f">{HASH_BLOCK_CHARS - 4}xI")

@@ -20,7 +20,7 @@ from ledgermq.remoting.response_codes import ResponseCode
 from .batch import MAX_PROPERTIES_BYTES
 from .compression import unpack_body
 from .ids import host_offset_msg_id, host_text
-from .properties import PropertyName, decode_properties, split_keys
+from .properties import CHECKSUM, PropertyName, decode_properties, split_keys
 from .types import MessageExt, SysFlag
 
 MAGIC_V1 = 0xDAA320A7
@@ -320,7 +320,9 @@ def _message(
     unpack: bool = True,
 ) -> MessageExt:
     properties = decode_properties(properties_text)
-    properties.pop(PropertyName.CRC32, None)  # a master's checksum, which is no part of the message
+    # A master's checksum is no part of the message.
+    properties.pop(CHECKSUM, None)
+    properties.pop(PropertyName.CRC32, None)
     by_offset = host_offset_msg_id(store_host, physical_offset)
     value = properties.get
     body, unpack_error = unpack_body(stored_body, sys_flag) if unpack else (stored_body, "")

@@ -7,7 +7,7 @@ import pytest
 from ledgermq.broker.log.record_checksum import CHECKSUM_BYTES, is_damaged, sealed, with_blank
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.sends.repeat_rules import client_properties
-from ledgermq.remoting.message import encode_record, peek_record
+from ledgermq.remoting.message import decode_record, encode_record, peek_record
 
 OWN = b"account\x0110001\x02"
 FIELDS: dict[str, Any] = {
@@ -20,7 +20,7 @@ RECORD = sealed(encode_record(**FIELDS))
 
 
 def test_stored_bytes() -> None:
-    assert RECORD.endswith(OWN + b"__CRC32#\x01000000001000abcdac2fe8d4\x02")
+    assert RECORD.endswith(OWN + b"__LMCRC#\x01000000001000abcdac2fe8d4\x02")
 
 
 @pytest.mark.parametrize("host", [bytes(8), bytes(20)])
@@ -46,3 +46,21 @@ def test_rocketmqs_own_value_is_unchecked() -> None:
 def test_copies_and_repeats_ignore_the_checksum() -> None:
     assert read_stored(RECORD).properties == OWN
     assert client_properties(peek_record(RECORD).properties) == {"account": "10001"}
+
+
+def test_a_record_of_0_10_0_is_checked_and_hidden_alike() -> None:
+    old = RECORD.replace(b"__LMCRC#", b"__CRC32#")
+    assert not is_damaged(old)
+    assert is_damaged(old.replace(b"account", b"amount_"))
+    assert read_stored(old).properties == OWN
+    assert client_properties(peek_record(old).properties) == {"account": "10001"}
+    assert decode_record(old).properties == decode_record(RECORD).properties == {"account": "10001"}
+
+
+def test_a_copy_by_0_10_0_has_both_names_and_loses_both() -> None:
+    both = peek_record(RECORD).properties + with_blank(b"").replace(b"__LMCRC#", b"__CRC32#")
+    copy = sealed(encode_record(**FIELDS | {"physical_offset": 8192, "properties": both}))
+    assert not is_damaged(copy)
+    assert is_damaged(copy.replace(b"account", b"amount_"))
+    assert decode_record(copy).properties == {"account": "10001"}
+    assert with_blank(both) == with_blank(OWN)

@@ -17,7 +17,6 @@ from tests.support.standalone import StandaloneBroker
 pytestmark = pytest.mark.usefixtures("encoder")
 
 ACCOUNT = "TAGS\x01paid\x02account\x0110001\x02"
-FORWARDED = "__CRC32#\x01" + "7" * 24 + "\x02"
 
 
 async def only_record(broker: StandaloneBroker, offset: int = 0) -> bytes:
@@ -46,10 +45,12 @@ async def test_damaged_record_is_refused_after_a_restart(tmp_path: Path, word: b
         assert (await broker.pull("Payments", 1)).code == 0
 
 
-async def test_each_kind_of_send_gets_one_checksum_of_its_own(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["__LMCRC#", "__CRC32#"])
+async def test_each_kind_of_send_gets_one_checksum_of_its_own(tmp_path: Path, name: str) -> None:
+    forwarded = f"{name}\x01{'7' * 24}\x02"
     async with StandaloneBroker(tmp_path, message_delay_levels_ms=(1,)) as broker:
         await broker.create_topic("Payments")
-        texts = ACCOUNT, FORWARDED + ACCOUNT, ACCOUNT + FORWARDED[:-1], ACCOUNT + "DELAY\x011"
+        texts = ACCOUNT, forwarded + ACCOUNT, ACCOUNT + forwarded[:-1], ACCOUNT + "DELAY\x011"
         sends = [send_request("Payments", properties=text) for text in texts]
         for text in texts[:2]:
             body = encode_batch([BatchItem(0, b"x", text.encode())])
@@ -57,8 +58,9 @@ async def test_each_kind_of_send_gets_one_checksum_of_its_own(tmp_path: Path) ->
         for offset, send in enumerate(sends):
             assert (await broker.ask(send)).code == 0
             record = await only_record(broker, offset)
-            assert (record.count(b"__CRC32#"), is_checked(record)) == (1, True)
-            assert "__CRC32#" not in decode_records(record)[0].properties
+            assert (record.count(b"__LMCRC#"), is_checked(record)) == (1, True)
+            assert b"__CRC32#" not in record
+            assert "__LMCRC#" not in decode_records(record)[0].properties
 
 
 async def test_record_without_room_stays_unchecked(tmp_path: Path) -> None:

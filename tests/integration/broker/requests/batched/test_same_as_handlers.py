@@ -121,7 +121,7 @@ async def outcome(served: Served, client: Client) -> tuple[Any, ...]:
         # From the physical offset to the store time, and what follows it.
         time_at = 68 if m.sys_flag & 0x10 else 56
         # A master's checksum names the place.
-        rest = re.sub(rb"(__CRC32#\x01)[0-9a-f]{24}\x02$", rb"\1", record[time_at + 8 :])
+        rest = re.sub(rb"(__LMCRC#\x01)[0-9a-f]{24}\x02$", rb"\1", record[time_at + 8 :])
         stored.append((record[:20], record[36:time_at], rest))
     text = b"".join(client.received)[8:].replace(ids.encode(), b"")
     return text.replace(f'"queueOffset":"{offset}"'.encode(), b""), stored
