@@ -106,7 +106,6 @@ class Holds:
     def _begin(self, use: Use) -> None:
         """A new consumer group does not hold the messages that have been read before."""
         self._holding[use] = None
-        self._group.marks[Mark.HOLD_BEGUN] += not self.is_calm
         others = [at for one, at in self._committed.items() if one.topic == use.topic]
         if use.topic in self._marked:
             others.append([len(self._queue(use.topic, n)) for n in range(QUEUES)])

@@ -30,7 +30,6 @@ class Mark(Enum):
     CRASH_WHILE_CARRYING = "a leader's crash between a parcel and the removal"
     TOPIC_REFUSED = "a topic that its unread messages have closed"
     UNCOMMITTED_CARRIED = "messages carried for a poller, or for a topic that only tools read"
-    HOLD_BEGUN = "a hold that begins among faults"
     HOLDS_RELEASED = "topics that take sends after an operator's release"
     MINORITY_CROWDED = "other files on one disk while messages are carried"
     STAGED_POP = "a held pop that takes messages before their commit"

@@ -94,6 +94,10 @@ class Programs:
             self._polling.run(POLLED, 1),
             self._turning.run(TURNS[0], 1),
         )
+        if self._rng.random() < 0.5:
+            await self._leave(Use(self._polling.habits.group, POLLED))
+            await asyncio.sleep(_LOOK_S)
+            await asyncio.gather(self._polling.run(POLLED, 1), self._turning.run(TURNS[1], 1))
         await asyncio.sleep((SETTLING_LOOKS + 1) * _LOOK_S)
         if self._rng.random() < 0.7:
             await self._mark_read(POLLED)
