@@ -253,8 +253,8 @@ class Carrying:
         for member in group.members.values():
             member.add_other_files(0)
         self._await(lambda: not group.deliveries.missing(), RECOVERY_US)
-        if programs:
-            self._require(programs.check_released(), "releases_work")
+        for topic in TOPICS if programs else ():
+            self._require(programs.check_released(topic), "released_topics_take_sends")
         self._process.kill()
         group.deliveries.check_end()
 
@@ -279,8 +279,7 @@ class Carrying:
 
     def _require(self, work: Coroutine, rule: str) -> None:
         is_done = self._await(self._spawn(work).done, RECOVERY_US)
-        doing = f"{self._programs.doing}; " if self._programs else ""
-        require(is_done, rule, doing + self._state())
+        require(is_done, rule, self._state())
 
     def _await(self, predicate: Callable[[], bool], limit_us: int) -> bool:
         end_us = self._world.now_us + limit_us

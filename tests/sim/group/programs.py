@@ -46,16 +46,11 @@ _LEFT = ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND
 
 
 class Programs:
-    """Further clients of `Carrying`, with a random source of their own.
-
-    Attributes:
-        doing: the operator's present step after the faults.
-    """
+    """Further clients of `Carrying`, with a random source of their own."""
 
     def __init__(
         self, group: Group, producer: Producer, spawn: Callable[[Coroutine], asyncio.Task]
     ) -> None:
-        self.doing = ""
         self._group, self._holds = group, group.holds
         self._producer, self._spawn = producer, spawn
         self._rng = rng = Random(group.seed ^ 0x706F6C6C)
@@ -70,10 +65,12 @@ class Programs:
             return Poller(group, rng, habits)
 
         self._steady = Poller(group, rng, Habits("steady", 1, "subscription"))
-        self._visit = rng.choice(("heartbeat", "pull", "pull", "pop"))
+        self._visit = ("heartbeat", "pull", "pop", "pull")[group.seed % 4]
         heartbeat = "subscription" if self._visit == "heartbeat" else ""
         self._visitor = Poller(group, rng, Habits("visiting", 0, heartbeat, rng.random() < 0.5))
         self._polling, self._turning = poller("polling", 0, 0, 0.05), poller("turning", 0.3, 1)
+        if rng.random() < 0.7:
+            self._turning.habits = self._turning.habits._replace(heartbeat="subscription")
         self._tools = [
             Poller(group, rng, Habits(TOOLS_GROUP, is_program=False)),
             poller(rng.choice(("ledgermq-load-1", "benchmark_consumer")), 1, is_program=False),
@@ -193,7 +190,6 @@ class Programs:
         """Release each hold of the stopped programs; tools get no command."""
         for poller in self._holders:
             name = poller.habits.group
-            self.doing = f"releasing {name}"
             if self._rng.random() < 0.4:
                 await self._exempt(name)
                 continue
@@ -201,14 +197,11 @@ class Programs:
                 while not await self._leave(Use(name, topic)):
                     continue
         for topic in (one for one in TOPICS if one != SHARED):
-            self.doing = f"marking {topic}"
             await self._mark_read(topic)
 
-    async def check_released(self) -> None:
-        """Send more to each topic than any remaining hold would allow."""
-        for topic in TOPICS:
-            self.doing = f"sending to {topic}"
-            for _ in range(int(_PROOF_SHARE * self._disk_bytes) // _PROOF_BYTES):
-                while not await self._send(topic, _PROOF_BYTES):
-                    continue
+    async def check_released(self, topic: str) -> None:
+        """Send more to a topic than any remaining hold would allow."""
+        for _ in range(int(_PROOF_SHARE * self._disk_bytes) // _PROOF_BYTES):
+            while not await self._send(topic, _PROOF_BYTES):
+                continue
         self._group.marks[Mark.HOLDS_RELEASED] += 1
