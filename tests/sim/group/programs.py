@@ -85,22 +85,25 @@ class Programs:
             await self._insist(topic_request(topic, QUEUES))
             self._holds.await_reader(topic)
         await self._insist(group_request(self._visitor.habits.group))
-        await asyncio.sleep(_LOOK_S)  # until the followers know them
-        await asyncio.gather(
-            self._visitor.visit(SHARED, self._visit),
-            self._polling.run(POLLED, 1),
-            self._turning.run(TURNS[0], 1),
-        )
-        if self._rng.random() < 0.5:
+        await self._begin(TURNS[0])
+        if self._group.seed // 4 % 2:
+            await self._leave(Use(self._visitor.habits.group, SHARED))
             await self._leave(Use(self._polling.habits.group, POLLED))
-            await asyncio.sleep(_LOOK_S)
-            await asyncio.gather(self._polling.run(POLLED, 1), self._turning.run(TURNS[1], 1))
+            await self._begin(TURNS[1])
         await asyncio.sleep((SETTLING_LOOKS + 1) * _LOOK_S)
         if self._rng.random() < 0.7:
             await self._mark_read(POLLED)
         for topic in TOPICS * QUEUES:
             await self._send(topic, 2000)
         await self._turning.run(TURNS[0], 1)
+
+    async def _begin(self, turn: str) -> None:
+        await asyncio.sleep(_LOOK_S)  # until the followers know the last change
+        await asyncio.gather(
+            self._visitor.visit(SHARED, self._visit),
+            self._polling.run(POLLED, 1),
+            self._turning.run(turn, 1),
+        )
 
     def start(self) -> None:
         """Start all clients; the faults begin now."""
