@@ -37,7 +37,7 @@ class Clones:
     def run(self, way: str) -> None:
         """Check that exactly those originals are fenced whose group has not gone on working."""
         nodes, originals = self._nodes, self._originals
-        if any(map(self._group.has_rotten_entry, originals)):  # a start may read it, and stop
+        if any(map(self._group.has_unread_damage, originals)):
             return
         self._restart_originals()
         clones = [self._clone(member) for member in originals]

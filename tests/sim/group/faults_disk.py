@@ -1,6 +1,7 @@
 """Faults of disks and power."""
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ledgermq.dledger.ids import Standing
@@ -145,6 +146,8 @@ def rot(t: Trouble) -> bool:
         found = member.machine.disk.rot(lambda path: what in path, t.rng)
         where = f"{found[0]} at {found[1]}" if found else ""
         member.hidden_damage = member.hidden_damage or bool(where)
+        if found and what == "/snapshot/":
+            member.rotten_snapshots.append(Path(found[0]))
     if not where:
         return False
     member.hurt = f"rot in {where}"

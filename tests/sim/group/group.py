@@ -324,6 +324,12 @@ class Group:
                 return True
         return False
 
+    def has_unread_damage(self, member: Member) -> bool:
+        """Return whether a start may find a damaged entry or snapshot, and cost the node's vote."""
+        find = member.machine.disk.names.find
+        has_snapshot = any(find(path) is not None for path in member.rotten_snapshots)
+        return has_snapshot or self.has_rotten_entry(member)
+
     def flushing(self, member: Member) -> None:
         """A stopping leader is about to append its consumer offsets to the log."""
         self.promises.flushing(member, max(self.rules.leaders))

@@ -31,7 +31,7 @@ class Takeover:
 
     def run(self, way: str) -> None:
         """Check that the returning stores never lead, and that no other store is fenced."""
-        if any(map(self._group.has_rotten_entry, self._old)):  # a start may read it, and stop
+        if any(map(self._group.has_unread_damage, self._old)):
             return
         formers = self._old[: self._group.quorum]
         if way.startswith("bootstrap"):
