@@ -163,8 +163,9 @@ def run(
     return done.returncode, done.stdout.strip()
 
 
-def require(command: Sequence[str]) -> None:
-    """Run a command as `run` does, and raise CommandError if it fails."""
+def require(command: Sequence[str]) -> str:
+    """Run a command as `run` does, and return its output; raises CommandError if it fails."""
     code, output = run(command)
     if code:
         raise CommandError(f"{' '.join(command)} has failed:\n{output}")
+    return output

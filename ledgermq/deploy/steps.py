@@ -7,7 +7,7 @@ from pathlib import Path
 from ledgermq.client import profile
 from ledgermq.tooling.command_line import program
 
-from .confs import CA_FILE, PROFILE_FILE, SCRAPE_FILE
+from .confs import CA_FILE, PROFILE_FILE, SCRAPE_FILE, scrape_configuration
 from .plan import GROUP, Machine, Plan
 
 
@@ -37,6 +37,8 @@ def next_steps(
         yield apply
         for machine in new:
             yield from _by_hand(plan, machine)
+        if scrape_configuration(plan) != scrape_configuration(before):
+            yield f"Then give Prometheus the new {folder / SCRAPE_FILE}, or it will miss servers."
         if profiles:
             yield f"Then copy these profiles again, for their new addresses: {', '.join(profiles)}."
 

@@ -35,6 +35,11 @@ LINK: Final = Path("/opt/ledgermq")
 # In an installation of ours: one of two marks, and the link to the one before it.
 _PARTIAL, _COMPLETE = "partial", "complete"
 PREVIOUS: Final = "previous"
+# An operator's own links to the commands of an installation are in these folders.
+_COMMANDS: Final = tuple(
+    Path(top, bin) for top in ("/usr", "/usr/local") for bin in ("bin", "sbin")
+)
+_PROCESSES: Final = Path("/proc")
 _LOCK: Final = Path("/run/ledgermq-apply.lock")
 # The agent gets _END_S to remove its topic, and the next connection waits for that.
 _END_S, _LOCK_S, _LAST_LINES = 12, 15, 12
@@ -98,7 +103,7 @@ def extras_in(metadata: str, packages: set[str]) -> list[str]:
 
 
 def _folders() -> list[Path]:
-    found = LINK.parent.glob(f"{LINK.name}-[0-9]*/pyvenv.cfg")
+    found = LINK.parent.resolve().glob(f"{LINK.name}-[0-9]*/pyvenv.cfg")
     return sorted(path.parent for path in found if not path.parent.is_symlink())
 
 
@@ -154,7 +159,7 @@ def install(name: str, arguments: list[str]) -> Installation:
             path.write_bytes(file.read() if (file := archive.extractfile(member)) else b"")
     for mark in LINK.parent.glob(f"{LINK.name}-*/{_PARTIAL}"):  # what a killed run has left
         shutil.rmtree(mark.parent)
-    folder = Path(tempfile.mkdtemp(prefix=f"{LINK.name}-{name}-", dir=LINK.parent))
+    folder = Path(tempfile.mkdtemp(prefix=f"{LINK.name}-{name}-", dir=LINK.parent.resolve()))
     folder.chmod(0o755)
     (folder / _PARTIAL).touch()
     try:
@@ -202,29 +207,56 @@ def enter(folder: str) -> None:
 
 def discard(folder: str) -> None:
     """Remove an installation of this run, unless the servers have got it."""
-    if Path(folder) != LINK.resolve():
+    if not _is_linked(Path(folder)):
         shutil.rmtree(folder)
 
 
 def remove_old() -> list[str]:
-    """Remove and return the unused installations before the last two."""
-    current = LINK.resolve()
-    if not (previous := current / PREVIOUS).is_symlink():
+    """Remove and return the installations before the last two, if nothing uses them."""
+    if not (previous := LINK / PREVIOUS).is_symlink():
         return []
-    mapped = ""
-    for maps in Path("/proc").glob("[0-9]*/maps"):
-        with suppress(OSError):
-            mapped += " ".join(set(re.findall(r"/\S+", maps.read_text("latin-1"))))
     old = [
-        str(each)
+        each
         for each in _folders()
-        if each not in {current, previous.resolve()}
-        and (each / "pyvenv.cfg").stat().st_mtime < previous.lstat().st_mtime
-        and f"{each}/" not in mapped
+        if (each / "pyvenv.cfg").stat().st_mtime < previous.lstat().st_mtime
+        and not (_is_linked(each) or _may_run(each))
     ]
     for each in old:
         shutil.rmtree(each)
-    return old
+    return list(map(str, old))
+
+
+def _is_linked(folder: Path) -> bool:
+    """Whether a link outside a folder of /opt leads into it.
+
+    Both checks compare only the folder's name, because links and mounts give it several paths.
+    """
+    others = (each / "bin" for each in _folders() if each.name != folder.name)
+    places = (place for place in (LINK.parent, *_COMMANDS, *others) if place.is_dir())
+    links = [LINK / PREVIOUS, *(path for place in places for path in place.iterdir())]
+    return any(
+        folder.name in (*link.readlink().parts, *link.resolve().parts)
+        for link in links
+        if link.is_symlink()
+    )
+
+
+def _may_run(folder: Path) -> bool:
+    """Whether a process maps or names a file of a folder, or works in it, or may do so."""
+    name = b"/%b/" % os.fsencode(folder.name)
+    for process in _PROCESSES.glob("[0-9]*"):
+        command = b"python"
+        try:
+            command = (process / "cmdline").read_bytes()
+            place = b"%b/" % bytes((process / "cwd").readlink())
+            if name in command + place + (process / "maps").read_bytes():
+                return True
+        except FileNotFoundError, ProcessLookupError:  # It has ended.
+            continue
+        except OSError:  # Even root may not examine every process, and only Python runs our code.
+            if name in command or b"python" in command:
+                return True
+    return False
 
 
 def retire(units: list[str]) -> None:

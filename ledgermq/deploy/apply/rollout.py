@@ -25,6 +25,8 @@ from .wish import Wish
 _KINDS: Final = ("namesrv", "broker", "proxy", "dashboard")
 # Servers look for new certificates once a second.
 _RELOAD_S: Final = 2.0
+# Until a new leader has registered, the routes have the permissions of the former one.
+_REGISTER_S: Final = 1.0
 # The limit for what a healthy cluster does at once; all clients may be waiting meanwhile.
 _SHORT_S: Final = 20.0
 _SMALLEST_GROUP: Final = 3
@@ -256,4 +258,5 @@ class Rollout:
         except CommandError as e:
             tell(str(e))
         wait_for(lambda: self._look(group).leader == node or None, self.short_s / 4)
+        time.sleep(_REGISTER_S)
         self._require_flow()

@@ -19,8 +19,8 @@ class UnitState(NamedTuple):
 
 
 def state_of(unit: str) -> UnitState:
-    """Ask systemd."""
-    _, shown = service.run(["systemctl", "show", "-p", "UnitFileState,ActiveState,MainPID", unit])
+    """Ask systemd; raises CommandError, because a server in an unknown state may be running."""
+    shown = service.require(["systemctl", "show", "-p", "UnitFileState,ActiveState,MainPID", unit])
     found = dict(re.findall(r"(?m)^(\w+)=(.*)$", shown))
     pid = int(found["MainPID"]) if found.get("ActiveState") == "active" else 0
     return UnitState(found.get("UnitFileState") == "enabled", pid)

@@ -7,7 +7,7 @@ import os
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +22,7 @@ from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.load import CHECK_S, own_topic, quiet_clients, remove_left_topics
 from ledgermq.tooling.report import drill_verdict
 from ledgermq.tooling.report.record import Fault
+from ledgermq.tooling.waiting import wait_for
 
 from .facts import GroupState, Report
 
@@ -35,6 +36,8 @@ _running = _held.enter_context(ExitStack())
 _name_servers: list[str] = []
 _groups: dict[str, BrokerGroup] = {}
 _loads: dict[str, MeasuredLoad] = {}
+# The topic of each load whose route was writable at its start.
+_writable: dict[str, str] = {}
 
 
 def begin(values: dict[str, str], files: dict[str, bytes]) -> None:
@@ -132,15 +135,18 @@ def start_loads(names: list[str], all_name_servers: list[str], timeout_s: float)
     addresses = ";".join(all_name_servers)
     try:
         for cluster in {_group(name).cluster for name in names}:
-            remove_left_topics(addresses, _TOPIC, cluster)
+            with suppress(LedgerMQError):  # A name server may hide its list of topics.
+                remove_left_topics(addresses, _TOPIC, cluster)
+        topics = {}
         for name in names:
             leader, group = _leader(name), _group(name)
-            topic = own_topic(addresses, _TOPIC, group.cluster, name)
-            load = MeasuredLoad(
-                group, leader, ";".join(_name_servers), _running.enter_context(topic)
+            shape = _running.enter_context(own_topic(addresses, _TOPIC, group.cluster, name))
+            load = MeasuredLoad(group, leader, ";".join(_name_servers), shape)
+            _loads[name], topics[name] = _running.enter_context(load), shape.topic
+        if not (problem := flow_problem(timeout_s)):
+            _writable.update(
+                {n: topic for n, topic in topics.items() if _group(n).is_writable(topic)}
             )
-            _loads[name] = _running.enter_context(load)
-        problem = flow_problem(timeout_s)
     except LedgerMQError as e:
         problem = str(e)
     if problem:
@@ -153,8 +159,22 @@ def start_loads(names: list[str], all_name_servers: list[str], timeout_s: float)
 
 def flow_problem(timeout_s: float) -> str:
     """Wait until each load has a new message acknowledged and delivered; else return why not."""
-    problems = ((name, load.flow_problem(timeout_s)) for name, load in _loads.items())
+    problems = ((name, _problem_of(name, timeout_s)) for name in _loads)
     return next((f"in {name}, {problem}" for name, problem in problems if problem), "")
+
+
+def _problem_of(name: str, timeout_s: float) -> str:
+    """A load names its queue, so only the route shows whether other producers can send."""
+
+    def is_writable() -> bool | None:
+        with suppress(LedgerMQError):
+            return _group(name).is_writable(_writable[name]) or None
+        return None
+
+    if problem := _loads[name].flow_problem(timeout_s):
+        return problem
+    is_closed = name in _writable and not wait_for(is_writable, timeout_s)
+    return "the route is no longer writable, so producers cannot send" if is_closed else ""
 
 
 def finish(timeout_s: float) -> dict[str, Report]:
@@ -164,7 +184,7 @@ def finish(timeout_s: float) -> dict[str, Report]:
         record, found = load.record, load.found
         found.needs_failover = False
         record.faults.append(Fault(_FAULT, record.nodes, record.calm_until_ns, time.monotonic_ns()))
-        if problem := load.flow_problem(timeout_s):
+        if problem := _problem_of(name, timeout_s):
             found.problems.append(problem)
         if leader := _group(name).poll().leader:
             found.new_leader, found.new_term = leader.status.node, leader.status.term
@@ -175,5 +195,6 @@ def finish(timeout_s: float) -> dict[str, Report]:
             drill_verdict.drill_json(record, found),
         )
     _loads.clear()
+    _writable.clear()
     _running.close()
     return reports

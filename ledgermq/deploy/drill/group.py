@@ -13,9 +13,10 @@ from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.sources import Sources
 from ledgermq.process.printable import printable
-from ledgermq.remoting.bodies.route import NO_VOTE, DiskState
+from ledgermq.remoting.bodies.route import NO_VOTE, DiskState, group_of
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.headers.broker import ChangeMembersRequest, ChangeMembersResponse
+from ledgermq.remoting.names import PERM_WRITE
 from ledgermq.tooling.errors import BadInputError, CommandError
 from ledgermq.tooling.ready import lag
 
@@ -169,6 +170,14 @@ class BrokerGroup:
             )
         assert poll.leader
         return poll.leader
+
+    def is_writable(self, topic: str) -> bool:
+        """Whether the route of a topic lets producers choose this group; raises LedgerMQError."""
+        return any(
+            each.perm & PERM_WRITE and each.write_queue_nums
+            for each in self._runner.run(self._session.route(topic)).queue_datas
+            if group_of(each.broker_name, {self.name}) == self.name
+        )
 
     def hand_over(self, leader: Member, node: str = "") -> None:
         """Ask the leader to hand its role to a node, else to the one that has most of its log.

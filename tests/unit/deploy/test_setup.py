@@ -435,3 +435,9 @@ def test_the_drop_in_has_the_floating_ip():
     units = {path.name: text for path, text in service.unit_files("10.0.0.9").items()}
     assert b"mqaddress ip 10.0.0.9 down" in units.pop("floating-ip.conf")
     assert units.keys() == {path.name for path in ROOT.glob("deploy/*.service")}
+
+
+def test_init_names_the_scrape_file_when_its_targets_change(run):
+    run("init", "prod", *HOSTS)
+    assert "prometheus.yml" not in run("init", "prod")
+    assert "the new prod/prometheus.yml" in run("init", "prod", *HOSTS, "d", "e")

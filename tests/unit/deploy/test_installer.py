@@ -1,0 +1,79 @@
+"""What `apply` does with a machine's installations; /opt and /proc are temporary folders."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from ledgermq.deploy import service
+from ledgermq.deploy.apply import installer, units
+from ledgermq.tooling.errors import CommandError
+
+
+@pytest.fixture(params=["opt", "data"])
+def opt(request, tmp_path, monkeypatch) -> Path:
+    """It is a folder, or a link to one."""
+    for name in request.param, "bin", "proc":
+        (tmp_path / name).mkdir()
+    if not (opt := tmp_path / "opt").exists():
+        opt.symlink_to(request.param)
+    monkeypatch.setattr(installer, "LINK", opt / "ledgermq")
+    monkeypatch.setattr(installer, "_COMMANDS", [tmp_path / "bin"])
+    monkeypatch.setattr(installer, "_PROCESSES", tmp_path / "proc")
+    return opt
+
+
+@pytest.fixture
+def oldest(opt) -> Path:
+    """The first of three installations, after an upgrade from the second to the third."""
+    first, second, third = folders = [opt / f"ledgermq-{n}" for n in (1, 2, 3)]
+    for folder in folders:
+        (folder / "bin").mkdir(parents=True)
+        (folder / "pyvenv.cfg").touch()
+        os.utime(folder / "pyvenv.cfg", (1, 1))
+    (second / "previous").symlink_to(first)
+    (third / "previous").symlink_to(second)
+    (opt / "ledgermq").symlink_to(third)
+    return first
+
+
+def process(opt: Path, maps: str = "", cmdline: str = "", cwd: str = "/") -> Path:
+    (folder := opt.parent / "proc/7").mkdir()
+    (folder / "maps").write_text(maps)
+    (folder / "cmdline").write_text(cmdline)
+    (folder / "cwd").symlink_to(cwd)
+    return folder
+
+
+def test_the_last_two_installations_stay(opt, oldest):
+    process(opt, maps="/opt/ledgermq-10/lib/a.so")
+    (opt.parent / "proc/8").mkdir()  # It has ended.
+    assert installer.remove_old() == [str(oldest.resolve())]
+    installer.discard(str(opt / "ledgermq-2"))
+    installer.discard(str(opt / "ledgermq-3"))
+    assert sorted(path.name for path in opt.iterdir()) == ["ledgermq", "ledgermq-2", "ledgermq-3"]
+
+
+@pytest.mark.parametrize("use", ["maps", "cmdline", "cwd"])
+def test_an_installation_that_a_process_uses_stays(opt, oldest, use):
+    process(opt, **{use: f"/another mount/{oldest.name}/bin"})
+    assert installer.remove_old() == []
+
+
+@pytest.mark.parametrize(("command", "removed"), [("python3 job.py", 0), ("/sbin/init", 1)])
+def test_a_python_that_cannot_be_examined_keeps_all_installations(opt, oldest, command, removed):
+    (maps := process(opt, cmdline=command) / "maps").unlink()
+    maps.mkdir()
+    assert len(installer.remove_old()) == removed
+
+
+@pytest.mark.parametrize("link", ["opt/stable", "bin/mqadmin", "opt/ledgermq-3/bin/python"])
+def test_an_installation_that_a_link_uses_stays(opt, oldest, link):
+    (opt.parent / link).symlink_to(oldest / "bin")
+    assert installer.remove_old() == []
+
+
+def test_a_server_in_an_unknown_state_does_not_count_as_stopped(monkeypatch):
+    monkeypatch.setattr(service, "run", lambda _: (1, "Connection timed out"))
+    with pytest.raises(CommandError, match=r"(?s)systemctl show.*timed out"):
+        units.state_of("ledgermq-proxy")
