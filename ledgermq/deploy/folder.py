@@ -1,5 +1,6 @@
 """The files in the folder of `init` that both `init` and `apply` use."""
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -47,7 +48,7 @@ def read_plan(folder: Path) -> Plan | None:
 def _write_settings(folder: Path) -> None:
     (folder / SETTINGS_FOLDER).mkdir(0o700, exist_ok=True)
     for name in CONFS:
-        if not (path := folder / SETTINGS_FOLDER / name).exists():
+        if not os.path.lexists(path := folder / SETTINGS_FOLDER / name):
             write_durably(path, _FIRST_LINES.format(path.stem).encode())
 
 

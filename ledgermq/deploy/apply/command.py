@@ -33,7 +33,7 @@ _ROLLBACK: Final = f"""\
 No release was put back. If its upgrade steps allow a rollback, run this where it was linked.
 Then restart the proxies, the brokers and the name servers, one at a time (docs/upgrade.md):
   ln -sfT "$(readlink -e {INSTALL}/{PREVIOUS})" {INSTALL}
-  cp -b {INSTALL}/lib/python*/site-packages/ledgermq/units/*.service {UNIT_FOLDER}/
+  cp -b {INSTALL}/lib*/python*/site-packages/ledgermq/units/*.service {UNIT_FOLDER}/
   systemctl daemon-reload"""
 
 

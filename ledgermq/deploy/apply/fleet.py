@@ -95,7 +95,7 @@ class Fleet(ExitStack):
         fitting = [
             each
             for each in (shelf.current, *shelf.staged)
-            if each and each.build == package.build and {*each.extras} >= {*extras}
+            if each and each.runs and each.build == package.build and {*each.extras} >= {*extras}
         ]
         found = max(fitting, key=lambda each: each.is_compiled, default=None)
         if not found or (not found.is_compiled and package.may_be_compiled(shelf.can_compile)):

@@ -32,13 +32,13 @@ PACKAGES: Final = (
     "on Debian and Ubuntu: apt-get install gcc zlib1g-dev, and python3-dev for the system's Python"
 )
 LINK: Final = Path("/opt/ledgermq")
+# Since Python 3.15, lib64 may be a folder of its own.
+PACKAGES_IN: Final = "lib*/python*/site-packages"
 # In an installation of ours: one of two marks, and the link to the one before it.
 _PARTIAL, _COMPLETE = "partial", "complete"
 PREVIOUS: Final = "previous"
 # An operator's own links to the commands of an installation are in these folders.
-_COMMANDS: Final = tuple(
-    Path(top, bin) for top in ("/usr", "/usr/local") for bin in ("bin", "sbin")
-)
+_COMMANDS: Final = tuple(map(Path, ("/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin")))
 _PROCESSES: Final = Path("/proc")
 _LOCK: Final = Path("/run/ledgermq-apply.lock")
 # The agent gets _END_S to remove its topic, and the next connection waits for that.
@@ -53,13 +53,14 @@ class RefusalError(Exception):
 
 
 class Installation(NamedTuple):
-    """A virtual environment with ledgermq."""
+    """A virtual environment with ledgermq; `runs` tells whether the services can start it."""
 
     folder: str
     version: str
     build: str
     is_compiled: bool
     extras: list[str]
+    runs: bool = True
 
 
 class Shelf(NamedTuple):
@@ -84,7 +85,7 @@ def build_of(package: Path) -> str:
 
 
 def _installation(folder: Path) -> Installation | None:
-    infos = folder.glob("lib/python*/site-packages/*.dist-info")
+    infos = folder.glob(f"{PACKAGES_IN}/*.dist-info")
     by_name = {re.sub(r"[._]", "-", info.name.split("-")[0].lower()): info for info in infos}
     if not (info := by_name.get("ledgermq")):
         return None
@@ -93,6 +94,16 @@ def _installation(folder: Path) -> Installation | None:
     version = info.stem.partition("-")[2]
     extras = extras_in((info / "METADATA").read_text("utf-8"), set(by_name))
     return Installation(str(folder), version, build_of(package), is_compiled, extras)
+
+
+def _tried(folder: Path) -> Installation | None:
+    """An upgrade of the system may have removed an installation's Python, or replaced it."""
+    if found := _installation(folder):
+        try:
+            _run([str(folder / "bin/python"), "-P", "-c", "import ledgermq"], "")
+        except RefusalError, OSError:
+            return found._replace(runs=False)
+    return found
 
 
 def extras_in(metadata: str, packages: set[str]) -> list[str]:
@@ -124,11 +135,11 @@ def begin() -> Shelf:
                 f" lost, that takes {SILENCE_S} s."
             )
         time.sleep(0.2)
-    staged = (_installation(each) for each in _folders() if (each / _COMPLETE).exists())
+    staged = (_tried(each) for each in _folders() if (each / _COMPLETE).exists())
     headers = Path(sysconfig.get_path("include"), "Python.h"), Path("/usr/include/zlib.h")
     authorities = Path("/etc/ledgermq/ca.pem")
     return Shelf(
-        _installation(LINK.resolve()),
+        _tried(LINK.resolve()),
         [each for each in staged if each],
         bool(shutil.which("cc")) and all(map(Path.exists, headers)),
         authorities.read_text("latin-1") if authorities.exists() else "",
@@ -184,9 +195,11 @@ def install(name: str, arguments: list[str]) -> Installation:
     return found
 
 
-def _run(command: list[str], advice: str, folder: Path = LINK.parent) -> None:
+def _run(command: list[str], advice: str, folder: Path = Path("/")) -> None:
+    # A build loads its own tools from TMPDIR, and /tmp may be mounted with noexec.
+    env = os.environ | ({"TMPDIR": str(_uploads[0])} if _uploads else {})
     child = subprocess.Popen(
-        command, cwd=folder, start_new_session=True,
+        command, cwd=folder, env=env, start_new_session=True,
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
     )  # fmt: skip
     _children.append(child)

@@ -4,6 +4,7 @@ import getpass
 import json
 import os
 import queue
+import re
 import shlex
 import subprocess
 import threading
@@ -35,7 +36,9 @@ _AS_ROOT: Final = (
     f" echo {shlex.quote(f'Python 3.14 or newer is missing. {PYTHON_ADVICE}')} >&2"
 )
 _LOGIN: Final = f'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -S -p {_PROMPT} -- "$@"; fi'
-_SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=10", "--")
+_SSH: Final = ("ssh", "-T", "-o", "ServerAliveInterval=10")
+# The time to connect through a proxy includes the login there, perhaps with a passphrase.
+_CONNECT_S, _THROUGH_PROXY_S = 10, 180
 
 
 class LostError(CommandError):
@@ -65,6 +68,20 @@ class Password:
         return self._text
 
 
+def _connect_limit(host: str) -> list[str]:
+    """Return the options that make ssh give up a silent machine, unless the user has a limit."""
+    shown = b""
+    with suppress(subprocess.TimeoutExpired):
+        shown = subprocess.run(
+            ["ssh", "-G", "--", host], stdin=subprocess.DEVNULL, capture_output=True, check=False,
+            timeout=_CONNECT_S,
+        ).stdout  # fmt: skip
+    if re.search(rb"(?m)^connecttimeout [1-9]", shown):
+        return []
+    has_proxy = re.search(rb"(?m)^proxy(jump|command) ", shown)
+    return ["-o", f"ConnectTimeout={_THROUGH_PROXY_S if has_proxy else _CONNECT_S}"]
+
+
 class Link:
     """The connection to a machine; `open` it first."""
 
@@ -76,7 +93,7 @@ class Link:
         remote = shlex.join(["sh", "-c", _LOGIN, "sh", "sh", "-c", _AS_ROOT])
         try:
             self._ssh = subprocess.Popen(
-                [*_SSH, host, remote],
+                [*_SSH, *_connect_limit(host), "--", host, remote],
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
             )  # fmt: skip
         except OSError as e:

@@ -10,6 +10,8 @@ from ledgermq.deploy.confs import BROKER_CONF, ETC, INSTALL
 from ledgermq.deploy.service import DROP_IN, is_unit_of
 from ledgermq.process import loaded
 
+from .installer import PACKAGES_IN
+
 
 class UnitState(NamedTuple):
     """A unit; `pid` is 0 unless it is active."""
@@ -34,7 +36,7 @@ def differing() -> tuple[dict[Path, bytes | None], list[Path]]:
     broker = ETC / BROKER_CONF
     floating_ip = BrokerConf(values_in(broker.read_bytes() if broker.exists() else b"")).floating_ip
     wanted: dict[Path, bytes | None] = {DROP_IN: None, **service.unit_files(floating_ip)}
-    shipped = INSTALL.parent.glob(f"{INSTALL.name}*/lib/python*/site-packages/ledgermq/units/*")
+    shipped = INSTALL.parent.glob(f"{INSTALL.name}*/{PACKAGES_IN}/ledgermq/units/*")
     ours = {_without_ip(path.read_bytes()) for path in shipped}
     old, edited = {}, []
     for path, text in wanted.items():

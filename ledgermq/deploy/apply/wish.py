@@ -1,6 +1,7 @@
 """Reads and checks the folder of `init`: what the machines should have."""
 
 import hashlib
+import os
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -64,9 +65,7 @@ def read_wish(folder: Path) -> Wish:
     """Read the folder; raises CommandError if a file is missing or wrong."""
     if not (plan := read_plan(folder)):
         raise BadInputError(f"{folder} has no {PLAN_FILE}. Name a folder of `ledgermq init`.")
-    for path in (folder / SETTINGS_FOLDER).glob("[!.]*.conf"):
-        if path.name not in CONFS:
-            raise BadInputError(f"No server reads {path}. Use {', '.join(CONFS)}.")
+    _refuse_unread(folder / SETTINGS_FOLDER)
     bundles = {each.host: unpack(folder / each.bundle) for each in plan.machines}
     settings = {
         kind_of(name): dict(_own_keys(folder / SETTINGS_FOLDER / name, plan)) for name in CONFS
@@ -81,8 +80,22 @@ def read_wish(folder: Path) -> Wish:
     return Wish(plan, bundles, settings, read_change(folder), digest)
 
 
+def _refuse_unread(settings: Path) -> None:
+    """Refuse a file that the operator may believe to apply; editors leave the skipped ones."""
+    try:
+        paths = sorted(settings.iterdir()) if os.path.lexists(settings) else []
+    except OSError as e:
+        raise BadInputError(f"Cannot read {settings}: {why_unreadable(e, 'Restore it')}") from e
+    for path in paths:
+        if not (path.name in CONFS or path.name.startswith((".", "#")) or path.name.endswith("~")):
+            raise BadInputError(
+                f"No server reads {path}. Write its keys into one of {', '.join(CONFS)}, and move"
+                f" it out of {settings}."
+            )
+
+
 def _own_keys(path: Path, plan: Plan) -> Iterator[tuple[str, str]]:
-    if not path.exists():
+    if not os.path.lexists(path):
         return
     config = _config_class(path.name)
     names = {alias: keys_of(config)[field].name for alias, field in fields_of(config).items()}

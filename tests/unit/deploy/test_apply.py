@@ -94,6 +94,22 @@ def test_the_folder_refuses_a_key(run, line, told):
     assert "hidden" not in said
 
 
+@pytest.mark.parametrize("name", ["brokers.conf", "broker.properties", "broker.conf.txt", "n1"])
+def test_a_file_that_no_server_reads_is_refused(run, fleet, name):
+    for left_by_an_editor in ".broker.conf.swp", "broker.conf~", "#broker.conf#":
+        keys("", left_by_an_editor)
+    read_wish(PROD)
+    keys("fileReservedTime=168", name)
+    assert f"No server reads prod/settings/{name}" in run("apply", "prod", code=2)
+
+
+def test_a_broken_link_is_no_empty_file(run, fleet):
+    (path := PROD / "settings/broker.conf").unlink()
+    path.symlink_to("missing")
+    run("init", "prod")
+    assert f"Cannot read {path}" in run("apply", "prod", code=2)
+
+
 def test_keys_that_only_resemble_refused_ones_are_set(fleet):
     names = "fileReservedTime", "deleteFileBatchMax", "maxMessageSize", "preferredLeaderId"
     text = "".join(f"{key} = 5\r\n" for key in names)

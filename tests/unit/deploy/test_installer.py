@@ -1,12 +1,13 @@
 """What `apply` does with a machine's installations; /opt and /proc are temporary folders."""
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
 
 from ledgermq.deploy import service
-from ledgermq.deploy.apply import installer, units
+from ledgermq.deploy.apply import installer, link, units
 from ledgermq.tooling.errors import CommandError
 
 
@@ -67,9 +68,9 @@ def test_a_python_that_cannot_be_examined_keeps_all_installations(opt, oldest, c
     assert len(installer.remove_old()) == removed
 
 
-@pytest.mark.parametrize("link", ["opt/stable", "bin/mqadmin", "opt/ledgermq-3/bin/python"])
-def test_an_installation_that_a_link_uses_stays(opt, oldest, link):
-    (opt.parent / link).symlink_to(oldest / "bin")
+@pytest.mark.parametrize("place", ["opt/stable", "bin/mqadmin", "opt/ledgermq-3/bin/python"])
+def test_an_installation_that_a_link_uses_stays(opt, oldest, place):
+    (opt.parent / place).symlink_to(oldest / "bin")
     assert installer.remove_old() == []
 
 
@@ -77,3 +78,49 @@ def test_a_server_in_an_unknown_state_does_not_count_as_stopped(monkeypatch):
     monkeypatch.setattr(service, "run", lambda _: (1, "Connection timed out"))
     with pytest.raises(CommandError, match=r"(?s)systemctl show.*timed out"):
         units.state_of("ledgermq-proxy")
+
+
+def installed(folder: Path, lib: str = "lib", python: str = "exit 0") -> Path:
+    """Write an installation whose Python is a script."""
+    info = folder / lib / "python3.15/site-packages/ledgermq-1.2.3.dist-info"
+    for each in info, folder / "bin":
+        each.mkdir(parents=True)
+    (info / "METADATA").touch()
+    if python:
+        (folder / "bin/python").write_text(f"#!/bin/sh\n{python}\n")
+        (folder / "bin/python").chmod(0o755)
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("lib", "python", "runs"),
+    [("lib64", "exit 0", True), ("lib", "exit 1", False), ("lib", "", False)],
+)
+def test_an_installation_is_found_and_tried(tmp_path, lib, python, runs):
+    found = installer._tried(installed(tmp_path, lib, python))
+    assert (found.version, found.runs) == ("1.2.3", runs)
+
+
+def test_a_build_keeps_its_temporary_files_beside_the_upload(tmp_path, monkeypatch):
+    monkeypatch.setattr(installer, "_uploads", [tmp_path])
+    installer._run(["sh", "-c", f'test "$TMPDIR" = {tmp_path}'], "")
+
+
+@pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
+@pytest.mark.parametrize(
+    ("lines", "limit"),
+    [
+        ("", ["ConnectTimeout=10"]),
+        ("ProxyJump bastion", ["ConnectTimeout=180"]),
+        ("ProxyCommand false", ["ConnectTimeout=180"]),
+        ("ProxyJump bastion\nConnectTimeout 300", []),
+    ],
+)
+def test_the_users_own_limit_for_a_connection_stays(tmp_path, monkeypatch, lines, limit):
+    (tmp_path / "config").write_text(lines)
+    (tmp_path / "ssh").write_text(
+        f'#!/bin/sh\nexec {shutil.which("ssh")} -F {tmp_path}/config "$@"'
+    )
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert link._connect_limit("machine")[1:] == limit
