@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import override
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import key
+from ledgermq.base.config.keys import Apply, key
 from ledgermq.base.config.paths import path_of
 from ledgermq.base.config.properties import COMMAND_LINE
 from ledgermq.base.net.addresses import is_loopback
@@ -56,22 +56,23 @@ class NamesrvConfig(InnerKeys, OnePortConfig):
 
     listen_port: int = key(
         "listenPort", v.exactly(0, 65535), 9876, "TCP port; 0 means any free port", important=True,
+        apply=Apply.PORT,
     )  # fmt: skip
     tools_listen_port: int = key(
         "toolsListenPort", v.exactly(0, 65535), 0,
         "A second port (not in RocketMQ), for web consoles and monitors: it shows each broker group"
         " under one name. Producers lose their failover there. 0 opens none, and a taken port is"
-        " reported in the log",
+        " reported in the log", apply=Apply.PORT,
     )  # fmt: skip
     kv_config_path: str = key(
         "kvConfigPath", v.checked(path_of), "~/namesrv/kvConfig.json",
         "The file kvConfig.json, which keeps the values of `mqadmin updateKvConfig`",
-        important=True,
+        important=True, apply=Apply.PATH,
     )  # fmt: skip
     config_store_path: str = key(
         "configStorePath", v.checked(path_of), "~/namesrv/namesrv.properties",
         "File that `mqadmin updateNamesrvConfig` rewrites; with `-c FILE`, it is FILE",
-        important=True,
+        important=True, apply=Apply.PATH,
     )  # fmt: skip
     scan_not_active_broker_interval: int = key(
         "scanNotActiveBrokerInterval", v.exactly(100), 5000,

@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import key
+from ledgermq.base.config.keys import Apply, key
 from ledgermq.base.config.paths import path_of
 
 TIERED_STORE_CLASS = "org.apache.rocketmq.tieredstore.TieredMessageStore"
@@ -66,7 +66,7 @@ class ArchiveKeys:
 
     tiered_store_file_path: Path | None = key(
         "tieredStoreFilePath", path_of, None,
-        "Folder of a group's archive; all nodes mount the same one",
+        "Folder of a group's archive; all nodes mount the same one", apply=Apply.PATH,
     )  # fmt: skip
     object_store_bucket: str = key(
         "objectStoreBucket", bucket, "",
@@ -78,16 +78,16 @@ class ArchiveKeys:
     )  # fmt: skip
     object_store_access_key: v.Secret | None = key(
         "objectStoreAccessKey", v.Secret, None, "Access key of the bucket",
-        default=f"`${ACCESS_KEY_VARIABLE}`",
+        default=f"`${ACCESS_KEY_VARIABLE}`", apply=Apply.SECRET,
     )  # fmt: skip
     object_store_secret_key: v.Secret | None = key(
         "objectStoreSecretKey", v.Secret, None, "Secret key of the bucket",
-        default=f"`${SECRET_KEY_VARIABLE}`",
+        default=f"`${SECRET_KEY_VARIABLE}`", apply=Apply.SECRET,
     )  # fmt: skip
     object_store_key_file: Path | None = key(
         "objectStoreKeyFile", path_of, None,
         "File with the keys of the bucket, in two lines: `accessKey: …` and `secretKey: …`",
-        ours=True,
+        ours=True, apply=Apply.PATH,
     )  # fmt: skip
     object_store_use_cloud_role: bool = key(
         "objectStoreUseCloudRole", v.boolean, False,

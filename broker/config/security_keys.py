@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import key
+from ledgermq.base.config.keys import Apply, key
 from ledgermq.base.config.paths import path_of
 from ledgermq.process.user_keys import UserKeys, initial_user
 from ledgermq.remoting.acl.credentials import Credentials
@@ -21,7 +21,7 @@ class SecurityKeys(UserKeys):
     init_authentication_user: Credentials | None = key(
         "initAuthenticationUser", initial_user, None,
         '`{"username":"…","password":"…"}`: a Super user that a master or a new leader creates if'
-        " it is missing",
+        " it is missing", apply=Apply.SECRET,
     )  # fmt: skip
     migrate_auth_from_v1_enabled: bool = key(
         "migrateAuthFromV1Enabled", v.boolean, False,
@@ -31,7 +31,7 @@ class SecurityKeys(UserKeys):
         "peerSecretFile", path_of, None,
         "File with a secret that all nodes of a group, or a master and its slaves, must know; at"
         " least 32 characters. Without it, brokers with accounts derive one from their keys",
-        ours=True,
+        ours=True, apply=Apply.PATH,
     )  # fmt: skip
     peer_needs_certificate: bool = key(
         "peerNeedsCertificate", v.boolean, False,
@@ -47,7 +47,7 @@ class SecurityKeys(UserKeys):
     proxy_protocol_trusted_addresses: str = key(
         "proxyProtocolTrustedAddresses", v.checked(read_balancers), NO_BALANCERS,
         "Load balancers that may name the client in a PROXY protocol header, as"
-        " `10.0.0.5;10.0.1.*`", ours=True,
+        " `10.0.0.5;10.0.1.*`", ours=True, apply=Apply.RESTRICTS,
     )  # fmt: skip
 
     @property

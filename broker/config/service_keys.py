@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import key
+from ledgermq.base.config.keys import Apply, key
 from ledgermq.base.config.paths import path_of
 
 from .inert_keys import Inert
@@ -25,39 +25,39 @@ class ServiceKeys:
 
     broker_cluster_name: str = key(
         "brokerClusterName", v.text, "DefaultCluster", "Name of the cluster, shown by clusterList",
-        important=True,
+        important=True, apply=Apply.IDENTITY,
     )  # fmt: skip
     broker_name: str = key(
         "brokerName", v.name, "", "Name in routes; the same on every peer of a group",
-        default="in a group dLegerGroup, else the hostname", important=True,
+        default="in a group dLegerGroup, else the hostname", important=True, apply=Apply.IDENTITY,
     )  # fmt: skip
     broker_id: int = key(
         "brokerId", v.integer(-1), 0, "Id in routes: 0 for a master, 1 and up for its slaves",
         important=True,
         inert=Inert(
             group="the leader's id is 0, a follower's is the number in its dLegerSelfId + 1"
-        ),
+        ), apply=Apply.IDENTITY,
     )  # fmt: skip
     broker_role: str = key(
         "brokerRole", v.choice("ASYNC_MASTER", "SYNC_MASTER", "SLAVE"), "ASYNC_MASTER",
         "ASYNC_MASTER; SYNC_MASTER: waits until inSyncReplicas brokers have a message; or"
         " SLAVE: copies the master of the same brokerName", important=True,
-        inert=Inert(group="an election decides the role: leader or follower"),
+        inert=Inert(group="an election decides the role: leader or follower"), apply=Apply.IDENTITY,
     )  # fmt: skip
     broker_ip1: str = key(
         "brokerIP1", v.client_host, "", "Address or host name that clients connect to",
         default="bindAddress, else the address from which this machine reaches its name servers"
-        " and peers; it is looked up again", important=True,
+        " and peers; it is looked up again", important=True, apply=Apply.HOST,
     )  # fmt: skip
     listen_port: int = key(
         "listenPort", v.exactly(3, 65535), 10911,
         "Port for clients; the broker also opens listenPort - 2, the VIP channel of old clients",
-        important=True,
+        important=True, apply=Apply.PORT,
     )  # fmt: skip
     ha_listen_port: int = key(
         "haListenPort", v.exactly(0, 65535), 0,
         "Port on which a master serves its slaves",
-        default="listenPort + 1", inert=_REPLICATION,
+        default="listenPort + 1", inert=_REPLICATION, apply=Apply.PORT,
     )  # fmt: skip
     in_sync_replicas: int = key(
         "inSyncReplicas", v.integer(1, 16), 2,
@@ -85,6 +85,7 @@ class ServiceKeys:
         "aclEnable", v.boolean, False,
         "Serve only the accounts and addresses of plain_acl.yml, which is in $ROCKETMQ_HOME/conf or"
         " beside the configuration file; see reference/secure-by-hand.md", important=True,
+        apply=Apply.RESTRICTS,
     )  # fmt: skip
     namesrv_addr: tuple[str, ...] = key(
         "namesrvAddr", v.addresses, (), "Name servers, `host:port;host:port`",
@@ -109,15 +110,16 @@ class ServiceKeys:
     )  # fmt: skip
     max_message_size: int = key(
         "maxMessageSize", v.integer(1, 15 * MIB), 4 * MIB, "Maximum body size of a message",
-        unit="bytes", live=True,
+        unit="bytes", live=True, apply=Apply.RESTRICTS,
     )  # fmt: skip
     auto_create_topic_enable: bool = key(
         "autoCreateTopicEnable", v.boolean, True, "A send to an unknown topic creates the topic",
-        live=True,
+        live=True, apply=Apply.RESTRICTS,
     )  # fmt: skip
     auto_create_subscription_group: bool = key(
         "autoCreateSubscriptionGroup", v.boolean, True,
         "A request of an unknown consumer group creates the group", live=True,
+        apply=Apply.RESTRICTS,
     )  # fmt: skip
     default_topic_queue_nums: int = key(
         "defaultTopicQueueNums", v.integer(1, 4096), 8,
@@ -131,7 +133,7 @@ class ServiceKeys:
     )  # fmt: skip
     broker_permission: int = key(
         "brokerPermission", v.integer(0, 7), 6, "Permission bits of the whole broker: 4 read,"
-        " 2 write", live=True,
+        " 2 write", live=True, apply=Apply.RESTRICTS,
     )  # fmt: skip
     enable_property_filter: bool = key(
         "enablePropertyFilter", v.boolean, True,
@@ -204,11 +206,11 @@ class ServiceKeys:
     )  # fmt: skip
     metrics_prom_exporter_port: int = key(
         "metricsPromExporterPort", v.exactly(1, 65535), 5557, "Port for these metrics. A taken port"
-        " is reported in the log, and the broker runs without them",
+        " is reported in the log, and the broker runs without them", apply=Apply.PORT,
     )  # fmt: skip
     metrics_prom_exporter_host: str = key(
         "metricsPromExporterHost", v.metrics_host, "", "Address of this machine at which they are"
-        " served", default="bindAddress",
+        " served", default="bindAddress", apply=Apply.HOST,
     )  # fmt: skip
     region_id: str = key(
         "regionId", v.text, "DefaultRegion", "MSG_REGION in send responses",
@@ -240,6 +242,7 @@ class ServiceKeys:
     )  # fmt: skip
     reject_transaction_message: bool = key(
         "rejectTransactionMessage", v.boolean, False, "Refuse messages of transactions", live=True,
+        apply=Apply.RESTRICTS,
     )  # fmt: skip
     transaction_timeout_ms: int = key(
         "transactionTimeOut", v.integer(1), 6000,
@@ -258,22 +261,22 @@ class ServiceKeys:
     enable_dleger_commit_log: bool = key(
         "enableDLegerCommitLog", v.boolean, False,
         "true: a node of a DLedger group. false: a single master on a standalone commitlog",
-        important=True,
+        important=True, apply=Apply.IDENTITY,
     )  # fmt: skip
     config_black_list: tuple[str, ...] = key(
         "configBlackList", v.names, (), "Keys that updateBrokerConfig may not change, `a;b`",
     )  # fmt: skip
     dleger_group: str = key(
         "dLegerGroup", v.text, "", "Name of the Raft group", default="required in a group",
-        important=True, inert=GROUP_ONLY,
+        important=True, inert=GROUP_ONLY, apply=Apply.IDENTITY,
     )  # fmt: skip
     dleger_peers: Mapping[str, v.Address] = key(
         "dLegerPeers", v.peers, dict, "Peers of the group, `n0-host:port;n1-host:port`",
-        default="required in a group", important=True, inert=GROUP_ONLY,
+        default="required in a group", important=True, inert=GROUP_ONLY, apply=Apply.IDENTITY,
     )  # fmt: skip
     dleger_self_id: str = key(
         "dLegerSelfId", v.peer_id, "", "This node's id in dLegerPeers",
-        default="required in a group", important=True, inert=GROUP_ONLY,
+        default="required in a group", important=True, inert=GROUP_ONLY, apply=Apply.IDENTITY,
     )  # fmt: skip
     preferred_leader_id: tuple[str, ...] = key(
         "preferredLeaderId", v.peer_ids, (), "Peers that should lead when they can, `n0;n1`",
@@ -298,7 +301,7 @@ class ServiceKeys:
     group_address_socket_dir: Path | None = key(
         "groupAddressSocketDir", path_of, None,
         "For nodes on one machine: they listen on the port of groupAddress together, and exchange"
-        " that socket through this folder", ours=True, inert=GROUP_ONLY,
+        " that socket through this folder", ours=True, inert=GROUP_ONLY, apply=Apply.PATH,
     )  # fmt: skip
     group_address_socket_external: bool = key(
         "groupAddressSocketExternal", v.boolean, False,

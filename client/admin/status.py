@@ -183,6 +183,16 @@ class BrokerStatus:
         return {*self.match_indexes, *self.reached_at, *(p.split()[0] for p in away if p)}
 
     @property
+    def members(self) -> dict[str, str]:
+        """At a leader, the address of each member; "" for a learner that it cannot reach."""
+        listed = dict(
+            peer.partition("-")[::2] for peer in self.table.get(route.PEERS, "").split(";")
+        )
+        away = dict(peer.partition(" at ")[::2] for peer in self.unreachable)
+        known = away | self.reached_at | {self.node: listed.get(self.node, "")}
+        return {node: known.get(node, "") for node in sorted({self.node, *self.match_indexes})}
+
+    @property
     def unheard(self) -> set[str]:
         """The peers that owe this node a response, although their connections are open.
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import ClassVar, override
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import fields_of, key, keys_of
+from ledgermq.base.config.keys import Apply, fields_of, key, keys_of
 from ledgermq.base.config.properties import DEFAULT, with_source
 from ledgermq.base.net.listening import EVERY_ADDRESS
 from ledgermq.base.net.own_machine import OwnMachine, Refusal, refuses_none
@@ -41,11 +41,12 @@ class ServerConfig:
         "bindAddress", v.own_host, "",
         "Address of this machine to listen on; 0.0.0.0 for all, IPv6 included. Without this key and"
         " without accounts, the server serves only its own machine; see security.md",
-        default="`BIND_ADDRESS`, else none", important=True,
+        default="`BIND_ADDRESS`, else none", important=True, apply=Apply.HOST,
     )  # fmt: skip
     metrics_token: v.Secret | None = key(
         "metricsToken", v.Secret, None,
         "The metrics are served only with the header `Authorization: Bearer` and this token",
+        apply=Apply.SECRET,
     )  # fmt: skip
 
     tls: tls_settings.TlsSettings = field(default_factory=tls_settings.TlsSettings, repr=False)
@@ -131,11 +132,11 @@ class OnePortConfig(ServerConfig):
     acl_enable: bool = key(
         "aclEnable", v.boolean, False,
         "Serve only the accounts and addresses of plain_acl.yml, which is in $ROCKETMQ_HOME/conf or"
-        " beside the configuration file",
+        " beside the configuration file", apply=Apply.RESTRICTS,
     )  # fmt: skip
     metrics_prom_exporter_port: int = key(
         "metricsPromExporterPort", v.exactly(0, 65535), 0,
-        "Port of `GET /metrics` for Prometheus; 0 serves none",
+        "Port of `GET /metrics` for Prometheus; 0 serves none", apply=Apply.PORT,
     )  # fmt: skip
 
     @property

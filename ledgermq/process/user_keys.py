@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import key
+from ledgermq.base.config.keys import Apply, key
 from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting import fastjson
 from ledgermq.remoting.acl.credentials import Credentials
@@ -77,11 +77,13 @@ class InnerKeys:
         INNER_KEY, inner_credentials, None,
         '`{"accessKey":"…","secretKey":"…"}`, equal on all servers. They sign their own requests'
         " with it, and accept it as a Super user. A name server then takes only signed changes",
+        apply=Apply.SECRET,
     )  # fmt: skip
     inner_accepted_credentials: Credentials | None = key(
         "innerAcceptedCredentials", inner_credentials, None,
         "Further inner credentials that the server accepts but does not sign with, so that they can"
         " be changed without an outage; see reference/secure-by-hand.md", ours=True,
+        apply=Apply.SECRET,
     )  # fmt: skip
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, override
 
 from ledgermq.base.config import values as v
-from ledgermq.base.config.keys import key, keys_of
+from ledgermq.base.config.keys import Apply, key, keys_of
 from ledgermq.base.config.properties import DEFAULT, NOT_UTF8, Property, check_utf8, parse_all
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.addresses import (
@@ -89,6 +89,7 @@ class ProxyConfig(UserKeys, OnePortConfig):
 
     grpc_server_port: int = key(
         "grpcServerPort", v.exactly(0, 65535), 8081, "Where clients connect", important=True,
+        apply=Apply.PORT,
     )  # fmt: skip
     namesrv_addr: str = key(
         "namesrvAddr", v.checked(split_name_servers), "localhost:9876",
@@ -97,30 +98,32 @@ class ProxyConfig(UserKeys, OnePortConfig):
     rocketmq_cluster_name: str = key(
         "rocketMQClusterName", v.text, "DefaultCluster",
         "The brokers' `brokerClusterName`. `mqproxy` asks its broker groups for the settings of"
-        " consumer groups; if it has none, all broker groups", important=True,
+        " consumer groups; if it has none, all broker groups", important=True, apply=Apply.IDENTITY,
     )  # fmt: skip
     proxy_mode: str = key(
         "proxyMode", v.checked(check_mode), "cluster",
         "The only one, as `-pm cluster`: a broker is always a process of its own",
     )  # fmt: skip
-    enable_grpc: bool = key("enableGrpc", v.boolean, True, "Serve gRPC clients")
+    enable_grpc: bool = key(
+        "enableGrpc", v.boolean, True, "Serve gRPC clients", apply=Apply.RESTRICTS,
+    )  # fmt: skip
     enable_remoting_relay: bool = key(
         "enableRemotingRelay", v.boolean, False,
         "Serve classic clients too, as their name server and broker", important=True,
     )  # fmt: skip
     remoting_listen_port: int = key(
         "remotingListenPort", v.exactly(0, 65535), 8080,
-        "The relay's port as a name server, and for the first broker group",
+        "The relay's port as a name server, and for the first broker group", apply=Apply.PORT,
     )  # fmt: skip
     remoting_access_addr: str = key(
         "remotingAccessAddr", _optional_text, "",
         "`HOST` or `HOST:PORT` at which clients reach that port. By default, the local address of"
-        " each client's connection",
+        " each client's connection", apply=Apply.HOST,
     )  # fmt: skip
     remoting_group_ports: str = key(
         "remotingGroupPorts", _optional_text, "",
         "The relay's port for each broker group, as `RaftNode00:8080;RaftNode01:8090`. By default"
-        " they are 10 apart, and the name servers store their order",
+        " they are 10 apart, and the name servers store their order", apply=Apply.PORT,
     )  # fmt: skip
     grpc_client_idle_time_mills: int = key(
         "grpcClientIdleTimeMills", v.exactly(1000), 120_000,
@@ -133,11 +136,12 @@ class ProxyConfig(UserKeys, OnePortConfig):
     max_clients: int = key(
         "maxClients", v.exactly(1), 10_000,
         "Maximum number of producers and consumers; further ones get code 42900. Each producer has"
-        " its own connections to the brokers",
+        " its own connections to the brokers", apply=Apply.RESTRICTS,
     )  # fmt: skip
     proxy_protocol_trusted_addresses: str = key(
         "proxyProtocolTrustedAddresses", v.checked(read_balancers), NO_BALANCERS,
         "Load balancers whose PROXY header is believed, as `10.0.0.5;10.0.1.*`",
+        apply=Apply.RESTRICTS,
     )  # fmt: skip
     max_partial_request_bytes: int = key(
         "maxPartialRequestBytes", v.exactly(64 << 20), 256 << 20,
@@ -150,19 +154,22 @@ class ProxyConfig(UserKeys, OnePortConfig):
     )  # fmt: skip
     max_message_size: int = key(
         "maxMessageSize", v.exactly(1, 128 << 20), 4 << 20, "Maximum size of a body",
+        apply=Apply.RESTRICTS,
     )  # fmt: skip
     enable_message_body_empty_check: bool = key(
         "enableMessageBodyEmptyCheck", v.boolean, True, "Messages without a body are rejected",
     )  # fmt: skip
     max_user_property_size: int = key(
         "maxUserPropertySize", v.exactly(1, 1 << 20), 16 << 10,
-        "Maximum size of a message's properties",
+        "Maximum size of a message's properties", apply=Apply.RESTRICTS,
     )  # fmt: skip
     user_property_max_num: int = key(
         "userPropertyMaxNum", v.exactly(0), 128, "Maximum number of properties",
+        apply=Apply.RESTRICTS,
     )  # fmt: skip
     max_message_group_size: int = key(
         "maxMessageGroupSize", v.exactly(0), 64, "The name of a message group must be shorter",
+        apply=Apply.RESTRICTS,
     )  # fmt: skip
     enable_topic_message_type_check: bool = key(
         "enableTopicMessageTypeCheck", v.boolean, True,

@@ -2,9 +2,27 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
+from enum import Enum, auto
 from typing import Any
 
 from .values import Reader, typing_hint
+
+
+class Apply(Enum):
+    """What `ledgermq apply` may do with a key, given one value for all machines."""
+
+    SET = auto()
+    # It warns, because the server may then refuse clients that it has served.
+    RESTRICTS = auto()
+    # It refuses the others.
+    IDENTITY = auto()
+    # An identity whose value may name the machine, so a copy of the file gets the new one's name.
+    HOST = auto()
+    PORT = auto()
+    STORE_PATH = auto()
+    PATH = auto()
+    FILE_SIZE = auto()
+    SECRET = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +42,7 @@ class Key:
         ours: upstream has no such key.
         live: an operator may change it while the server runs. Never a path, a program or a class
             name, with which a client could take over the machine.
+        apply: what `ledgermq apply` may do with it.
     """
 
     name: str
@@ -37,6 +56,7 @@ class Key:
     inert: Mapping[str, str] = field(default_factory=dict)
     ours: bool = False
     live: bool = False
+    apply: Apply = Apply.SET
 
     def parse(self, text: str) -> object:
         """Return the value of a text.

@@ -1,24 +1,19 @@
 """How a machine differs from the folder, and what the change may do to clients. No I/O."""
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
 
 from ledgermq import __version__
+from ledgermq.base.config.keys import Apply
 from ledgermq.base.net.tls.certificates import certificates_in
 from ledgermq.deploy.bundle import values_in
 from ledgermq.deploy.confs import CA_FILE, METRICS_KEY, SERVER_FILE, kind_of
+from ledgermq.deploy.keys import names_of
 from ledgermq.deploy.plan import Machine
 from ledgermq.deploy.service import is_unit_of, unit_of
 
 from .edits import NAME_SERVER_KEYS, servers_of, shown
 from .facts import Edit, Facts
-
-# The keys with which a server can refuse clients that it has served.
-_RESTRICTING: Final = re.compile(
-    r"^tls\.|^acl|^autoCreate|Permission|^max\w*(Size|Clients)$|^reject|^proxyProtocol|^enableGrpc"
-)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -79,7 +74,7 @@ class Differences:
         """Yield what can cut off clients."""
         for edit in self.edits:
             for key, (_, new) in edit.changes.items() if edit.before is not None else ():
-                yield from filter(None, [_cut_off(key, new)])
+                yield from filter(None, [_cut_off(kind_of(edit.name), key, new)])
         present, future = self.facts.files, self.facts.files | self.certificates
         if SERVER_FILE in self.certificates and SERVER_FILE in present:
             if len(certificates_in(future[CA_FILE])) > 1:
@@ -94,7 +89,7 @@ def place_in_group(edit: Edit) -> tuple[str, str]:
     return values.get("brokerName", ""), values.get("dLegerSelfId", "")
 
 
-def _cut_off(key: str, new: str | None) -> str:
+def _cut_off(kind: str, key: str, new: str | None) -> str:
     if key == "tls.server.mode":
         return "Clients without TLS will be cut off." if new == "enforcing" else ""
     if key == "groupAddress":
@@ -103,7 +98,7 @@ def _cut_off(key: str, new: str | None) -> str:
         return "Prometheus will be cut off, unless it has the folder's scrape configuration."
     if key in NAME_SERVER_KEYS:
         return f"Give your programs the new list of name servers: {new}"
-    is_restricting = _RESTRICTING.search(key) and key != "tls.enable"
+    is_restricting = key in names_of(kind, Apply.RESTRICTS)
     return f"The change of {key} can cut off clients." if is_restricting else ""
 
 

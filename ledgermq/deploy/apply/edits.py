@@ -4,11 +4,13 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from ledgermq.base.config.keys import Apply
 from ledgermq.base.config.properties import decode, may_be_secret, rewrite
 from ledgermq.base.file_sizes import FILE_KEYS, file_settings, fitting_file_bytes
 from ledgermq.deploy.bundle import CONFS, values_in
 from ledgermq.deploy.confs import ADDRESS_KEYS, BROKER_CONF, ETC, METRICS_KEY, confs, kind_of
 from ledgermq.deploy.folder import SETTINGS_FOLDER
+from ledgermq.deploy.keys import names_of
 from ledgermq.deploy.plan import Machine, Plan
 from ledgermq.deploy.record import Applied, Values
 from ledgermq.tooling.errors import CommandError
@@ -135,7 +137,7 @@ def _new_file(
     own = {
         key: host.sub(machine.host, value)
         for key, value in values.items()
-        if host.search(value) and re.search(r"Host$|^bindAddress$|^brokerIP|AccessAddr$", key)
+        if host.search(value) and key in names_of(kind_of(name), Apply.HOST)
     }
     if name == BROKER_CONF:
         listed = {*(members or _entries(values.get(PEERS, ""))), *(m.peer for m in plan.machines)}

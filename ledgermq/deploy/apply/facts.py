@@ -82,6 +82,7 @@ class GroupState(Struct, frozen=True):
     Attributes:
         problem: why it has no `leader`.
         is_refused: the cause is the operator's profile.
+        members: their addresses by their ids, as in `BrokerStatus.members`.
         troubles: the members that are down or have not caught up, each with a clause about it.
         behind: the entries that each member lacks.
     """
@@ -89,6 +90,7 @@ class GroupState(Struct, frozen=True):
     leader: str = ""
     problem: str = ""
     is_refused: bool = False
+    members: dict[str, str] = {}
     voters: list[str] = []
     troubles: dict[str, str] = {}
     behind: dict[str, int] = {}

@@ -1,6 +1,6 @@
 """The steps from the present members of `init`'s broker group to the folder's. No I/O."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import zip_longest
 from typing import NamedTuple
 
@@ -17,6 +17,12 @@ class Step(NamedTuple):
     def __str__(self) -> str:
         new, old = (each and f"{each.node} at {each.host}" for each in (self.new, self.old))
         return f"{new} replaces {old}" if new and old else f"add {new}" if new else f"remove {old}"
+
+
+def entries_of(plan: Plan, members: Mapping[str, str]) -> list[str]:
+    """Return the members as in dLegerPeers. The folder has an address that the leader omits."""
+    known = {each.node: each.peer for each in (*plan.machines, *plan.former)}
+    return [f"{node}-{at}" if at else known.get(node, node) for node, at in members.items()]
 
 
 def steps_of(plan: Plan, members: Sequence[str], voters: Collection[str]) -> list[Step]:

@@ -31,9 +31,10 @@ def order_of(version: str) -> tuple[int, ...]:
 
 
 def upgrade_steps(version: str) -> str:
-    """Return the changelog's steps for the releases after this one."""
+    """Return the changelog's numbered steps for the releases after this one, with their titles."""
     newer = (_SOURCE / "CHANGELOG.md").read_text().partition(f"\n## {version} ")[0]
-    return "\n".join(re.findall(r"(?ms)^### Upgrade from .*?(?=^## |\Z)", newer)).strip()
+    sections = "".join(re.findall(r"(?ms)^### Upgrade from .*?(?=^###? |\Z)", newer))
+    return "\n".join(re.findall(r"(?m)^### .*|^\d+\. .*(?:\n+ +\S.*)*", sections))
 
 
 def _build_in(wheel: Path) -> str:

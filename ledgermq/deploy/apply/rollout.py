@@ -169,7 +169,7 @@ class Rollout:
         add, remove = step.new.peer if step.new else None, step.old.node if step.old else None
 
         def look() -> tuple[str, int | None]:
-            pending, _ = self._watcher.call(watch.change_members, GROUP, add, remove)
+            pending = self._watcher.call(watch.change_members, GROUP, add, remove)
             return pending, self._look(GROUP).behind.get(step.new.node) if step.new else None
 
         for each in survey.machines:

@@ -7,7 +7,6 @@ from typing import Final
 from ledgermq.deploy.bundle import BrokerConf, values_in
 from ledgermq.deploy.confs import BROKER_CONF, NAMESRV_CONF, kind_of
 from ledgermq.deploy.plan import GROUP, Machine
-from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.waiting import wait_for
 
 from . import on_machine, watch
@@ -16,7 +15,7 @@ from .edits import edits_of
 from .facts import Facts, GroupState, Server
 from .fleet import Fleet
 from .link import Link
-from .members import Step, steps_of
+from .members import Step, entries_of, steps_of
 from .wish import Wish
 
 # A group may be in an election.
@@ -86,7 +85,7 @@ def take_survey(wish: Wish, fleet: Fleet, watcher: Link, *, as_planned: bool = F
     runs = any(server.pid for each in facts.values() for server in each.servers.values())
     groups = {name: _group(watcher, name, _LEADER_S * runs) for name in sorted(names)}
     own = groups.get(GROUP, GroupState())
-    listed = _members(watcher) if own.leader else []
+    listed = entries_of(wish.plan, own.members)
     steps = steps_of(wish.plan, listed, own.voters) if listed else []
     machines = []
     for machine, found in facts.items():
@@ -121,14 +120,3 @@ def _group(watcher: Link, name: str, timeout_s: float) -> GroupState:
         return state if state.leader or state.is_refused else None
 
     return wait_for(settled, timeout_s) or watcher.call(watch.look, name)
-
-
-def _members(watcher: Link) -> list[str]:
-    def listed() -> list[str] | None:
-        # The removal of a node that does not exist changes nothing.
-        pending, found = watcher.call(watch.change_members, GROUP, None, "-")
-        return None if pending else found
-
-    if found := wait_for(listed, _LEADER_S):
-        return found
-    raise CommandError(f"The members of {GROUP} are changing. Run the same command again.")

@@ -86,6 +86,7 @@ def look(name: str) -> GroupState:
     status = leader.status
     return GroupState(
         status.node,
+        members=status.members,
         voters=sorted({status.node, *status.peers} - {*status.learners}),
         troubles=group.troubles(poll),
         behind={node: status.last_index - index for node, index in status.match_indexes.items()},
@@ -117,10 +118,9 @@ def hand_over(name: str, node: str) -> None:
     _group(name).hand_over(_leader(name), node)
 
 
-def change_members(name: str, add: str | None, remove: str | None) -> tuple[str, list[str]]:
-    """Take a step of a change; return what it waits for, else "", and the members' entries."""
-    step = _group(name).change_members(ChangeMembersRequest(add=add, remove=remove))
-    return step.pending, step.members.split(";")
+def change_members(name: str, add: str | None, remove: str | None) -> str:
+    """Take a step of a change; return what it waits for, else ""."""
+    return _group(name).change_members(ChangeMembersRequest(add=add, remove=remove)).pending
 
 
 def doctor() -> str:

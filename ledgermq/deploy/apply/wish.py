@@ -2,7 +2,6 @@
 
 import hashlib
 import os
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,36 +9,33 @@ from typing import Final
 
 import msgspec
 
-from ledgermq.base.config.keys import fields_of, keys_of
+from ledgermq.base.config.keys import Apply
 from ledgermq.base.config.properties import decode, may_be_secret, parse
 from ledgermq.base.errors import why_unreadable
 from ledgermq.client import profile
 from ledgermq.deploy.bundle import CONFS, unpack, values_in
 from ledgermq.deploy.confs import (
-    BROKER_CONF,
-    NAMESRV_CONF,
     OPTION_KEYS,
     PROFILE_FILE,
-    PROXY_CONF,
     SERVER_FILE,
     confs,
     kind_of,
 )
 from ledgermq.deploy.folder import PLAN_FILE, SETTINGS_FOLDER, read_change, read_plan
+from ledgermq.deploy.keys import config_class, declared
 from ledgermq.deploy.plan import Plan
 from ledgermq.deploy.record import Change
-from ledgermq.process.configuration import ServerConfig
 from ledgermq.tooling.errors import BadInputError
 
 # One value for all machines, and a restart, cannot change these keys safely.
 _REFUSED: Final = {
-    "belongs to a server's identity": (
-        r"^(broker(ClusterName|Name|Id|Role|IP\d)|rocketMQClusterName|dLeger(Group|Peers|SelfId)"
-        r"|enableDLegerCommitLog|bindAddress|metricsPromExporterHost|remotingAccessAddr)$"
-    ),
-    "is a port": r"Ports?$",
-    "is a path": r"Path|[fF]ile$|Dir$|^storeCheckpoint$",
-    "is the size of a store's files": r"^(mapp?edFileSize|maxHashSlotNum|maxIndexNum)",
+    Apply.IDENTITY: "belongs to a server's identity",
+    Apply.HOST: "belongs to a server's identity",
+    Apply.PORT: "is a port",
+    Apply.STORE_PATH: "is a path of the store",
+    Apply.PATH: "is a path",
+    Apply.FILE_SIZE: "is the size of a store's files",
+    Apply.SECRET: "is a secret",
 }
 
 
@@ -97,33 +93,23 @@ def _refuse_unread(settings: Path) -> None:
 def _own_keys(path: Path, plan: Plan) -> Iterator[tuple[str, str]]:
     if not os.path.lexists(path):
         return
-    config = _config_class(path.name)
-    names = {alias: keys_of(config)[field].name for alias, field in fields_of(config).items()}
+    config, keys = config_class(kind := kind_of(path.name)), declared(kind)
+    assert config
     of_init = {*values_in(confs(plan, plan.machines[0])[path.name].encode()), *OPTION_KEYS}
     for each in parse(decode(_read(path)), str(path)):
-        key, place = names.get(each.key, each.key), f"{path}:{each.line}"
+        found, place = keys.get(each.key), f"{path}:{each.line}"
+        key = found.name if found else each.key
         if unknown := config.why_unknown(key):
             raise BadInputError(f"{place}: {unknown.replace(' is ignored', '')}")
-        reasons = [reason for reason, pattern in _REFUSED.items() if re.search(pattern, key)]
-        reasons += ["is a secret"] * may_be_secret(key) + ["is set by `init`"] * (key in of_init)
-        if reasons:
+        # RocketMQ's other keys have no effect, and so no declaration.
+        rule = found.apply if found else Apply.SECRET if may_be_secret(key) else Apply.SET
+        if rule in _REFUSED or key in of_init:
+            advice = "`init` sets it" if key in of_init else "Edit the file on each machine instead"
             raise BadInputError(
-                f"{place}: {key} {reasons[0]}, so `apply` does not set it. Remove this line. Use"
-                " an option of `init`, or edit the file on each machine."
+                f"{place}: {key} {_REFUSED.get(rule, 'is a key of `init`')}, so `apply` does not"
+                f" take it from here. Remove this line. {advice}."
             )
         yield key, each.value.strip()
-
-
-def _config_class(name: str) -> type[ServerConfig]:
-    # The other commands of `ledgermq` must start without these modules.
-    from ledgermq.broker.config.fields import BrokerConfig  # noqa: PLC0415
-    from ledgermq.namesrv.config import NamesrvConfig  # noqa: PLC0415
-    from ledgermq.proxy.config import ProxyConfig  # noqa: PLC0415
-
-    classes: dict[str, type[ServerConfig]] = {
-        BROKER_CONF: BrokerConfig, NAMESRV_CONF: NamesrvConfig, PROXY_CONF: ProxyConfig,
-    }  # fmt: skip
-    return classes[name]
 
 
 def operator_profile(folder: Path) -> tuple[dict[str, str], dict[str, bytes]]:

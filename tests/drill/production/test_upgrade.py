@@ -134,7 +134,7 @@ def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, li
     files = site.at(MACHINES[1], "cat /etc/ledgermq/*.conf")
 
     said = site.apply()
-    assert re.search(r"(?s)Upgrade from .*roll back.*doctor:.*release: 0\.10\.0.* ->", said)
+    assert re.search(r"(?s)Upgrade from \S+\n1\. .*doctor:.*release: 0\.10\.0.* ->", said)
     assert "ledgermq-proxy.service on 192.168.0.11 was edited" in said
     order = re.findall(r"(?m)^Restarting ledgermq-(\S+)", said)
     kinds = ["namesrv", "broker@broker", "broker@second", "proxy"]

@@ -44,6 +44,12 @@ def test_a_route_must_stay_writable_if_it_was(address):
     assert watch.flow_problem(30) == ""
 
 
+def test_the_leader_names_the_members(address):
+    members = watch.look(GROUP).members
+    assert list(members) == ["n0", "n1", "n2"]
+    assert len({at for at in members.values() if at.startswith("127.0.0.1:")}) == 3
+
+
 def test_the_load_runs_without_a_list_of_topics(address):
     mqadmin(address, "updateNamesrvConfig -k enableAllTopicList -v false")
     with sync.Admin(address) as admin, pytest.raises(LedgerMQError):

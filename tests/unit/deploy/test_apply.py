@@ -13,18 +13,24 @@ import pytest
 from msgspec.structs import replace
 
 import ledgermq
+from ledgermq.base.config.keys import Apply
+from ledgermq.base.config.paths import path_of
+from ledgermq.base.config.properties import may_be_secret
+from ledgermq.base.config.values import Secret
 from ledgermq.base.release import OLDEST_PEER_VERSION
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.deploy.apply import link, on_machine, package, patience, review
 from ledgermq.deploy.apply.differences import Differences
 from ledgermq.deploy.apply.edits import edits_of
 from ledgermq.deploy.apply.facts import Facts, Progress, Server
 from ledgermq.deploy.apply.installer import build_of, extras_in
-from ledgermq.deploy.apply.members import steps_of
+from ledgermq.deploy.apply.members import entries_of, steps_of
 from ledgermq.deploy.apply.servers import Service
 from ledgermq.deploy.apply.survey import Survey
 from ledgermq.deploy.apply.wish import read_wish
 from ledgermq.deploy.bundle import CONFS, unpack, values_in
 from ledgermq.deploy.folder import write_change, write_file_sizes
+from ledgermq.deploy.keys import declared, names_of
 from ledgermq.deploy.record import Applied, Change, Record
 from ledgermq.tooling.errors import CommandError
 from tests.unit.deploy.test_setup import HOSTS, remove_token, run
@@ -82,8 +88,10 @@ def with_file(fleet: dict, more: str, applied: Applied | None = None, name="brok
         ("peerSecretFile=/a", "is a path"),
         ("mappedFileSizeCommitLog=1048576", "size of a store's files"),
         ("objectStoreSecretKey=hidden", "is a secret"),
-        ("initAuthenticationUser=hidden", "is set by `init`"),
-        ("groupAddress=lb:1", "is set by `init`"),
+        ("innerAcceptedCredentials=hidden", "is a secret"),
+        ("mapedFileSizeCommitLog=1048576", "size of a store's files"),
+        ("initAuthenticationUser=hidden", "`init` sets it"),
+        ("groupAddress=lb:1", "`init` sets it"),
     ],
 )
 def test_the_folder_refuses_a_key(run, line, told):
@@ -333,8 +341,43 @@ def test_extras_and_upgrade_steps():
     assert extras_in(metadata, {"aiohttp", "jinja2", "obstore"}) == ["s3"]
     steps = package.upgrade_steps(OLDEST_PEER_VERSION)
     assert steps.startswith(f"### Upgrade from {OLDEST_PEER_VERSION}\n")
-    assert "\n1. " in steps
-    assert "Stores of" not in steps
+    assert steps.splitlines()[1].startswith("1. ")
+
+
+def test_only_the_numbered_steps_are_shown(tmp_path, monkeypatch):
+    steps = "1. First,\n   with more.\n\n   - And this.\n2. Second."
+    (tmp_path / "CHANGELOG.md").write_text(
+        f"## 3.0 \n### Upgrade from 2.0\n\nWhy.\n\n{steps}\n\nCosts:\n- A,\n  b.\n### New\n1. No.\n"
+        "## 2.0 \n### Upgrade from 1.0\n1. Done.\n"
+    )
+    monkeypatch.setattr(package, "_SOURCE", tmp_path)
+    assert package.upgrade_steps("2.0") == f"### Upgrade from 2.0\n{steps}"
+
+
+@pytest.mark.parametrize("kind", ["namesrv", "broker", "proxy"])
+def test_a_new_key_for_a_path_a_port_or_a_secret_declares_that(kind):
+    for name in names_of(kind, Apply.SET, Apply.RESTRICTS):
+        assert not re.search(r"Path|File$|Dir$|Ports?$|Host$|Credentials|Token", name)
+        assert not may_be_secret(name)
+        assert declared(kind)[name].read not in (path_of, Secret)
+
+
+def test_a_key_that_can_cut_off_clients_gets_a_warning(fleet):
+    keys("maxMessageSize=9000\nmaxMsgsNumBatch=9\n")
+    assert [*differences(fleet).warnings()] == ["The change of maxMessageSize can cut off clients."]
+
+
+def test_the_members_come_from_the_leaders_status(run, fleet):
+    run("init", "prod", *HOSTS, "d", "e")
+    table = {
+        "dLegerSelfId": "n0",
+        "dLegerPeers": ";".join(PEERS),
+        "dLegerMatchIndexes": "n1:9 n2:9 n3:0 n9:0",
+        "dLegerReachedAt": "n1-mq-1:20911",
+        "dLegerUnreachable": "n2 at [fd00::2]:20911",
+    }
+    found = entries_of(read_wish(PROD).plan, BrokerStatus(table).members)
+    assert found == [PEERS[0], "n1-mq-1:20911", "n2-[fd00::2]:20911", "n3-d:20911", "n9"]
 
 
 SIZE_KEY = "mappedFileSizeCommitLog"
