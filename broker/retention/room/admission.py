@@ -99,6 +99,8 @@ class Admission(NamedTuple):
         is_only_way = is_helper and not has_other_way
         demands = Demands() if is_only_way else room.demands
         kind = Append.RELEASE if is_helper else Append.COPY
+        if is_only_way and retries.may_stall:
+            kind = Append.NOTE  # the rest is for the pops and copies that free the file after all
         # Parcels in transit are not free here: the removal that frees them may need copies first.
         left = min(room.slack(Append.RESCUE), room.for_copies()) - demands.work - demands.growth
         if min(left - demands.work * RETRY_MARGIN, room.slack(kind)) < size:
