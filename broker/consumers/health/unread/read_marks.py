@@ -156,7 +156,7 @@ class ReadMarks(LeaderTask):
 
     def _store_pull(self, group: str, topic: str) -> None:
         has_workers = not all(member.polls for member in self._clients.members(group))
-        self.uses.store(group, topic, TopicUse.WORKERS if has_workers else TopicUse.POLLERS)
+        self._store_use(group, topic, polls=not has_workers)
 
     async def before_join(self, group: str, member: Member) -> None:
         """Store a member's topics, and what others have read of those that are new to its group."""
@@ -166,7 +166,14 @@ class ReadMarks(LeaderTask):
             await self.before_start(group, name, broadcasts=member.broadcasts)
             awaits_pull = member.polls and self._pollers.is_marked(group, name)
             if not (member.broadcasts or awaits_pull):
-                self.uses.store(group, name, TopicUse.POLLERS if member.polls else TopicUse.WORKERS)
+                self._store_use(group, name, polls=member.polls)
+
+    def _store_use(self, group: str, topic: str, *, polls: bool) -> None:
+        """Write a row at once if it begins a hold, because a filling disk delays the offsets."""
+        was_used = self._backlogs.uses(group, topic)
+        self.uses.store(group, topic, TopicUse.POLLERS if polls else TopicUse.WORKERS)
+        if not was_used and self._backlogs.uses(group, topic):
+            self._node.flush_offsets_of(group)
 
     async def before_start(self, group: str, name: str, *, broadcasts: bool = False) -> None:
         """Store what others have read of a topic, if it is new to a group."""

@@ -85,6 +85,13 @@ async def test_a_pull_at_a_follower_holds(site: Site) -> None:
     await held(site, {"mail": 3, "spark": 3})
 
 
+@pytest.mark.parametrize("site", [ALONE | {"offset_flush_interval_ms": 60_000}], indirect=True)
+async def test_a_new_use_does_not_wait_for_the_offsets(site: Site) -> None:
+    await subscribe(site, "spark", "CONSUME_ACTIVELY")
+    metadata = (await site.brokers.leader()).metadata
+    await until(lambda: metadata.offset("spark", "Orders", TOPIC_USE_ID), timeout_s=20)
+
+
 @alone
 async def test_a_subscription_holds_a_topic_that_is_created_later(site: Site) -> None:
     command = heartbeat_request("audit-1", "audit", "Later", pops=False)
