@@ -29,7 +29,9 @@ def is_checked(record: bytes) -> bool:
 
 
 @pytest.mark.parametrize("word", [b"Payments", b"paid", b"10001"])
-async def test_damaged_record_is_refused_after_a_restart(tmp_path: Path, word: bytes) -> None:
+async def test_damaged_record_is_reported_and_passed_after_a_restart(
+    tmp_path, word, caplog
+) -> None:
     async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("Payments")
         await broker.send("Payments", properties=ACCOUNT)
@@ -39,7 +41,9 @@ async def test_damaged_record_is_refused_after_a_restart(tmp_path: Path, word: b
         path = min((broker.folder / "commitlog").iterdir())
         path.write_bytes(path.read_bytes().replace(record, record.replace(word, b"9" + word[1:])))
         await broker.start()
-        assert re.search(r"commitlog/0+: damaged at", (await broker.pull("Payments")).remark or "")
+        passed = await broker.pull("Payments")
+        assert (passed.body, passed.ext["nextBeginOffset"]) == (b"", "1")
+        assert re.search(r"commitlog/0+: damaged at", caplog.text)
         position = {"offset": str(peek_record(record).physical_offset)}
         assert (await broker.ask(request(RequestCode.VIEW_MESSAGE_BY_ID, position))).code
         assert (await broker.pull("Payments", 1)).code == 0
