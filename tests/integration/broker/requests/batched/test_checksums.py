@@ -43,7 +43,7 @@ async def test_damaged_record_is_reported_and_passed_after_a_restart(
         await broker.start()
         passed = await broker.pull("Payments")
         assert (passed.body, passed.ext["nextBeginOffset"]) == (b"", "1")
-        assert re.search(r"commitlog/0+: damaged at", caplog.text)
+        assert re.search(r"is lost, because .*commitlog/0+ has a damaged record", caplog.text)
         position = {"offset": str(peek_record(record).physical_offset)}
         assert (await broker.ask(request(RequestCode.VIEW_MESSAGE_BY_ID, position))).code
         assert (await broker.pull("Payments", 1)).code == 0
