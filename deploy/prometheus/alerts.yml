@@ -9,6 +9,14 @@ groups:
           summary: "{{ $labels.broker_name }} has no leader, and takes no messages"
           description: "Start its missing nodes. See their state: mqadmin groupStatus"
 
+      - alert: LedgermqLeaderNotScraped
+        expr: max by (cluster, broker_name) (ledgermq_namesrv_leaders) == 1 unless on (cluster, broker_name) label_replace(ledgermq_broker_ready == 1, "broker_name", "$1", "node_id", "(.*)")
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus does not scrape the leader of {{ $labels.broker_name }}"
+          description: "The alerts about its consumers and members cannot fire. Add all its brokers to the targets, or copy prometheus.yml from the folder of ledgermq init again."
+
       - alert: LedgermqProcessDown
         expr: up{job="ledgermq"} == 0
         for: 1m

@@ -117,6 +117,7 @@ def test_a_replacement_gets_a_new_id_and_a_machine_that_returns_its_own(run):
     said = run("init", "prod", "192.168.0.14", *HOSTS[1:])
     servers = "192.168.0.12:9876;192.168.0.13:9876;192.168.0.14:9876"
     assert "replacePeer -b RaftNode00 -i n0 -p n3-192.168.0.14:20911" in said
+    assert "give Prometheus the new prod/prometheus.yml" in said
     assert re.findall(r"n\d", broker("n3")["dLegerPeers"]) == ["n0", "n1", "n2", "n3"]
     assert {read_profile(path).name_servers for path in Path().glob("prod/*.profile")} == {servers}
     assert not Path("prod/n0.bundle").exists()

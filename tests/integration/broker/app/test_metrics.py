@@ -3,6 +3,8 @@
 import asyncio
 import json
 import re
+import shutil
+import subprocess
 import time
 from pathlib import Path
 
@@ -107,6 +109,46 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
         absent = {"ledgermq_certificate_expiring", "ledgermq_consumer_held_bytes"}
         absent.add("ledgermq_topic_held_bytes")
         assert used_names() - known == absent
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus's promtool")
+async def test_alert_for_a_leader_that_is_not_scraped(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
+        leader = await group.leader()
+        await group.create_topic("Orders")
+        servers = {**group.apps, "namesrv": group.name_servers[0]}
+        ports = dict(zip(servers, free_ports(len(servers)), strict=True))
+        for name, server in servers.items():
+            await server._metrics.start("127.0.0.1", ports[name])
+
+        async def has_leader() -> bool:
+            found = await scrape(ports["namesrv"])
+            return any(value for _, value in found.get("ledgermq_namesrv_leaders", ()))
+
+        await until(has_leader, what="the leader's registration")
+        scraped = {name: await scrape(port) for name, port in ports.items()}
+
+    def case(missing: str, *, fires: bool) -> dict[str, object]:
+        series = [
+            (metric, ",".join(f'{k}="{v}"' for k, v in (labels | {"instance": name}).items()), n)
+            for name in scraped.keys() - {missing}
+            for metric in ("ledgermq_namesrv_leaders", "ledgermq_broker_ready")
+            for labels, n in scraped[name].get(metric, ())
+        ]
+        alerts = 'ALERTS{alertname="LedgermqLeaderNotScraped", alertstate="firing"}'
+        samples = [{"labels": '{broker_name="RaftNode00"}', "value": 1}] * fires
+        check = {"expr": f"sum by (broker_name) ({alerts})", "eval_time": "6m"}
+        return {
+            "interval": "1m",
+            "input_series": [{"series": f"{m}{{{x}}}", "values": f"{n}+0x6"} for m, x, n in series],
+            "promql_expr_test": [check | {"exp_samples": samples}],
+        }
+
+    cases = [case(name, fires=server is leader) for name, server in servers.items()]
+    rules, path = ROOT / "deploy/prometheus/alerts.yml", tmp_path / "alert.yml"
+    path.write_text(json.dumps({"rule_files": [str(rules)], "tests": cases}))
+    await asyncio.to_thread(subprocess.run, ["promtool", "test", "rules", path], check=True)
 
 
 SEND = "rocketmq_rpc_latency_milliseconds"
