@@ -93,8 +93,7 @@ def secret_files(config: BrokerConfig, access: Access) -> list[Path]:
 def close_store(config: BrokerConfig) -> None:
     """Keep the other users of the machine out of the store, also of its parts elsewhere."""
     root = config.store_path_root_dir
-    data = config.dledger_data_dir if config.in_group else config.commit_log_dir
-    parts = [data, config.consume_queue_dir, config.index_dir]
+    parts = [config.log_dir, config.consume_queue_dir, config.index_dir]
     if close_folder(root):
         parts = [part for part in parts if not part.is_relative_to(root)]
     else:

@@ -198,13 +198,17 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
         return self.abort_file or self.store_path_root_dir / "abort"
 
     @property
+    def log_dir(self) -> Path:
+        """Folder of the log files, in either kind of broker."""
+        return self.dledger_data_dir if self.in_group else self.commit_log_dir
+
+    @property
     def folders_on_disk(self) -> tuple[Path, ...]:
         """Folders whose file systems need free space, else old messages are removed.
 
         Without the key index: it waits until there is space.
         """
-        log = self.dledger_data_dir if self.in_group else self.commit_log_dir
-        return self.store_path_root_dir, log, self.consume_queue_dir
+        return self.store_path_root_dir, self.log_dir, self.consume_queue_dir
 
     @property
     def follower_broker_id(self) -> int:

@@ -10,7 +10,7 @@ import os
 import shutil
 import stat
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +20,7 @@ from ledgermq.broker.config.access import close_store, protect_passwords
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.log_names import BROKER_NAMES
 from ledgermq.broker.lost_log import mark_as_restored
+from ledgermq.broker.standalone import store_id
 from ledgermq.broker.standalone.checkpoint import Checkpoint, Mark, StoreTimes
 from ledgermq.broker.standalone.recovery import open_commit_log
 from ledgermq.dledger.disk import PRIVATE_SUFFIX, OsDisk, ensure_folder
@@ -33,6 +34,7 @@ from ledgermq.dledger.store.restored import begin_restore, finish_restore, mark_
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import SnapshotStore
 
+from .backup_room import require_room
 from .completeness import Committed, refuse_early_removal, refuse_if_behind
 from .restored_members import last_voters, require_recent_backup
 
@@ -50,6 +52,7 @@ def back_up(
     others: Sequence[Committed] = (),
     *,
     force: bool = False,
+    checks_room: bool = True,
 ) -> None:
     """Copy the store of a broker to `backup`, and check every message of the copy.
 
@@ -58,9 +61,11 @@ def back_up(
         report: gets a line of text for each step.
         others: what the other nodes had committed before this call; the copy must have it.
         force: even if the node has removed files early.
+        checks_room: refuse a copy that takes a disk of the store beyond its cleaning limit.
 
     Raises:
-        CallerError: `backup` exists, there is no store, or the copy would lack messages.
+        CallerError: `backup` exists, there is no store, or the copy would lack messages or take
+            the store's room.
         DamagedError: a message is damaged.
         DiskFullError: no room.
         StorageError: a disk failed.
@@ -81,6 +86,8 @@ def back_up(
     shutil.rmtree(part, ignore_errors=True)
     try:
         with translated_errors(part, "write"):
+            if checks_room:
+                require_room(config, nearest_existing(part), map(_copy_size, copied_files(config)))
             ensure_folder(_DISK, part)
             has_passwords = config.has_accounts or config.inner_client_authentication_credentials
             is_private = has_passwords or not log.stat().st_mode & stat.S_IXGRP
@@ -145,6 +152,7 @@ def restore(
     with translated_errors(root, "write"), _locked(root):
         if other_members:
             begin_restore(root, _DISK)
+        store_id.forget(root, _DISK)
         for name, path in places.items():
             ensure_folder(_DISK, path.parent)
             _copy(backup / name, path)
@@ -195,6 +203,19 @@ def _places(config: BrokerConfig) -> dict[str, Path]:
         "snapshot": root / "snapshot",
         "commitlog": config.commit_log_dir,
     }
+
+
+def copied_files(config: BrokerConfig) -> Iterator[Path]:
+    """Yield the files and folders that a backup reads; some may not exist."""
+    *others, log = _places(config).values()
+    yield from (log, *_log_files(log))
+    for path in others:
+        yield from (path, *path.rglob("*"))
+
+
+def nearest_existing(path: Path) -> Path:
+    """Return the path, or the folder in which its first missing part would be created."""
+    return next(p for p in (path, *path.absolute().parents) if p.exists())
 
 
 def _log_files(folder: Path) -> list[Path]:
@@ -304,6 +325,17 @@ def _copy(source: Path, target: Path) -> None:
         new.truncate()
         flush_to_disk(new.fileno())
     _DISK.sync_folder(target.parent)
+
+
+def _copy_size(source: Path) -> int:
+    """Return the bytes that `_copy` writes for a file. Zeros at its end may take room only here."""
+    with suppress(FileNotFoundError, IsADirectoryError), source.open("rb") as file:
+        found = os.fstat(file.fileno())
+        for pos in reversed(range(0, found.st_size, _PART_BYTES)):
+            if (data := os.pread(file.fileno(), _PART_BYTES, pos)) != _ZEROS:
+                # An index may start with a hole. The parts at both ends are written whole.
+                return min(pos + len(data), found.st_blocks * 512 + 2 * _PART_BYTES)
+    return 0
 
 
 def _forget_promises(folder: Path) -> None:

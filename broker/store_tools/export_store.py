@@ -116,7 +116,7 @@ def write_java_store(configs: Sequence[BrokerConfig], folder: Path, report: Repo
         copy = folder.absolute().with_name(f"{folder.absolute().name}.unfinished")
         shutil.rmtree(copy, ignore_errors=True)
         try:
-            back_up(config, copy, report)
+            back_up(config, copy, report, checks_room=False)  # the store is being given up
             with translated_errors(copy, "write"):
                 _convert(config, copy, report)
                 _DISK.rename(copy, folder)

@@ -24,6 +24,7 @@ FORMAT_VERSION = 3
 _WITHOUT_MEMBERS = 2
 # A copy may be copied again before a list names it.
 _MAX_ORIGINALS = 4
+_FILE = "identity.json"
 
 
 class StoreIdentity:
@@ -68,7 +69,7 @@ class StoreIdentity:
         host = host or Host()
         self._disk: Disk = host.disk
         self._locks: list[int] = []
-        self._path = folder / "identity.json"
+        self._path = folder / _FILE
         self._wanted = {"group": group, "selfId": self_id, "segmentBytes": segment_bytes}
         self.store_id = self.file_id = ""
         self.election_ms = 0
@@ -159,6 +160,14 @@ class StoreIdentity:
         """Release the locks."""
         while self._locks:
             self._disk.close(self._locks.pop())
+
+
+def stored_id(folder: Path, disk: Disk) -> str:
+    """Return the id of a store that may be in use; "" if its file is missing or damaged."""
+    try:
+        return str(json.loads(read_file(disk, folder / _FILE) or b"")["storeId"])
+    except ValueError, KeyError, TypeError:
+        return ""
 
 
 def _sum_of(values: dict[str, Any]) -> int:

@@ -22,6 +22,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
 from ledgermq.broker.store_tools.backup import stopped, unfence
 from ledgermq.broker.store_tools.log_files import LogFiles
+from ledgermq.broker.store_tools.owner import become_owner
 from ledgermq.broker.store_tools.sent_messages import SentMessage, records_of, sent_messages
 from ledgermq.client.admin import name_servers
 from ledgermq.client.admin.brokers import runtime_stats
@@ -54,7 +55,7 @@ def _group_config(config_file: Path | None) -> BrokerConfig:
     cls=Command,
     help="Lift the fence of a store that was replaced by mistake. Stop the nodes that have replaced"
     " it first: otherwise two groups acknowledge messages under one name. Type it on the node's"
-    " machine, as its user.",
+    " machine, as its user or root.",
     examples="""
         mqadmin unfenceStore -c conf/dledger/broker-n0.conf
     """,
@@ -64,8 +65,9 @@ def _group_config(config_file: Path | None) -> BrokerConfig:
 def unfence_store(config_file: Path | None, as_json: bool) -> None:
     """Rename the mark."""
     with reported_errors():
-        folder = _group_config(config_file).dledger_dir
-        unfence(folder)
+        config = _group_config(config_file)
+        become_owner(config, output.warn)
+        unfence(folder := config.dledger_dir)
         if as_json:
             output.show_json({"store": str(folder)})
         else:

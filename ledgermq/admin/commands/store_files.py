@@ -18,9 +18,10 @@ from ledgermq.admin.options import CONFIG_FILE
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
 from ledgermq.broker.store_tools import backup
-from ledgermq.broker.store_tools.dated_backups import next_backup
+from ledgermq.broker.store_tools.dated_backups import lock_file, next_backup
 from ledgermq.broker.store_tools.export_store import write_java_store
 from ledgermq.broker.store_tools.import_store import import_java_store
+from ledgermq.broker.store_tools.owner import become_owner, become_owner_to_copy
 
 from . import archive
 from .other_nodes import committed_elsewhere
@@ -43,6 +44,12 @@ def _show(config: BrokerConfig, folder: Path, done: str, *, as_json: bool) -> No
         output.print_line(done.format(store=store, backup=folder))
 
 
+def _with_unfinished(folder: Path) -> list[Path]:
+    """Return the paths that a command writes when it builds a folder beside its place."""
+    folder = folder.absolute()
+    return [folder.parent, folder, Path(f"{folder}{backup.UNFINISHED}")]
+
+
 def _backup_option(*, required: bool) -> Callable[[Any], Any]:
     path, text = click.Path(path_type=Path), "Folder of the backup."
     return click.option("-d", "--directory", "folder", required=required, type=path, help=text)
@@ -52,9 +59,10 @@ def _backup_option(*, required: bool) -> Callable[[Any], Any]:
     "backupStore",
     cls=Command,
     help="Copy the store of a broker into a new folder, while the broker runs or not. Type it"
-    " on the broker's machine, as its user. The backup has the broker's data as of its start."
-    " The command fails if another node has committed more, if it can compare with none although"
-    " they may be running, or if this one has removed log files early on a full disk.",
+    " on the broker's machine, as its user or root. The backup has the broker's data as of its"
+    " start. The command fails if another node has committed more, if it can compare with none"
+    " although they may be running, if this one has removed log files early on a full disk, or if"
+    " the copy would take the store's own disk beyond its cleaning limit.",
     examples="""
         mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup/monday
         mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup --keep 7
@@ -75,6 +83,8 @@ def backup_store(
     with reported_errors():
         config, _ = load_config(config_file, {}, os.environ)
         others = [] if force else asyncio.run(committed_elsewhere(config, _report))
+        targets = [folder, lock_file(config, folder)] if keep else _with_unfinished(folder)
+        become_owner_to_copy([config], targets, output.warn)
         with next_backup(config, folder, keep, _report) if keep else nullcontext(folder) as new:
             backup.back_up(config, new, _report, others, force=force)
         done = "{store} is in {backup}, and every message there is whole."
@@ -87,7 +97,8 @@ def backup_store(
     help="Fill the empty store of a stopped broker from a backup, or from its group's archive. To"
     " take a group back, restore all its nodes from the same source before you start the first."
     " Stop Java, Go and C++ consumers meanwhile, or they can skip new messages. Users and their"
-    " passwords go back too. For a staging copy,"
+    " passwords go back too. Run as root, the command switches to the owner of the folder that"
+    " gets the store. For a staging copy,"
     " add --other-members, and give its files their own brokerName, dLegerGroup, dLegerPeers,"
     " namesrvAddr and archive.",
     examples="""
@@ -130,6 +141,7 @@ def restore_store(
             raise click.UsageError("--other-members needs the file of a group's node.")
         if config.authentication_enabled or config.init_authentication_user:
             _report(_USERS_GO_BACK)
+        become_owner(config, output.warn)
         if folder is None:
             archive.restore(
                 config, until, generation, as_json, other_members=other_members, fences=fences
@@ -165,6 +177,7 @@ def import_store(config_file: Path | None, folders: Sequence[Path], as_json: boo
     """Copy the log, and make a snapshot of Java's tables."""
     with reported_errors():
         config, _ = load_config(config_file, {}, os.environ)
+        become_owner(config, output.warn)
         asyncio.run(import_java_store(config, folders, _report))
         if as_json:
             output.show_json({"store": str(config.dledger_dir)})
@@ -208,6 +221,7 @@ def export_store(config_files: Sequence[Path], folder: Path, as_json: bool) -> N
     """Copy the log, and write the metadata to Java's tables."""
     with reported_errors():
         configs = [load_config(file, {}, os.environ)[0] for file in config_files]
+        become_owner_to_copy(configs, _with_unfinished(folder), output.warn)
         node = write_java_store(configs, folder, _report)
         if as_json:
             output.show_json({"store": str(folder)})

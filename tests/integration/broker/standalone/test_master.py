@@ -549,3 +549,12 @@ async def test_a_start_misses_what_was_synced_a_moment_before_a_kill(tmp_path: P
         copy.rename(broker.folder)
         await broker.start()
         assert len(await broker.pull_all()) == 10
+
+
+async def test_the_store_keeps_its_id_across_starts(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        await broker.send("T")
+        [first] = broker.folder.glob("store-id-*")
+        await broker.restart()
+        assert list(broker.folder.glob("store-id-*")) == [first]

@@ -1,6 +1,9 @@
 """Backups of both kinds of store, made while they are open as in a running broker."""
 
+import shutil
+import zlib
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -8,15 +11,21 @@ import pytest
 
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.queues.queue_snapshot import Progress, encode_head, encode_queues
+from ledgermq.broker.retention.room.limits import DiskUse
+from ledgermq.broker.standalone import store_id
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.store_tools import backup_room
 from ledgermq.broker.store_tools.backup import back_up, restore
 from ledgermq.broker.store_tools.completeness import Committed
 from ledgermq.broker.store_tools.dated_backups import next_backup
+from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import CallerError, DamagedError
+from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.snapshots import Snapshot
 from tests.support.brokers import GROUP, broker_config
+from tests.support.disks import small_disk
 from tests.support.standalone import standalone_config
 from tests.unit.broker.standalone import standalone_logs
 from tests.unit.dledger import logs
@@ -81,31 +90,131 @@ def earlier_backups(config: BrokerConfig, folder: Path, count: int) -> list[str]
     return [f"{series}-2020-01-0{day + 1}T030000Z" for day in range(count)]
 
 
-@pytest.mark.parametrize("in_group", [True, False], ids=["node", "master"])
-def test_only_backups_of_the_same_store_go(tmp_path: Path, *, in_group: bool) -> None:
-    config, folder = (node if in_group else master)(tmp_path / "store"), tmp_path / "backup"
+def run_broker(config: BrokerConfig) -> None:
+    root = config.store_path_root_dir
+    if config.in_group:
+        store = opened(config)
+        store.ledger.save_mark(-1)
+        store.close(None)
+    else:
+        root.mkdir(exist_ok=True)
+        store_id.ensure(root, config.commit_log_dir, Host())
+        log, _ = standalone_logs.open_standalone(root)
+        standalone_logs.put(log, [b"x"])
+        standalone_logs.mark(root, log.end_pos)
+        log.close()
 
-    def run_broker() -> None:
-        if in_group:
-            store = opened(config)
-            store.ledger.save_mark(-1)
-            store.close(None)
-        else:
-            log, _ = standalone_logs.open_standalone(tmp_path / "store")
-            standalone_logs.mark(tmp_path / "store", log.end_pos)
-            log.close()
 
-    run_broker()
-    [of_lost_store] = earlier_backups(config, folder, 1)
-    (tmp_path / "store").rename(tmp_path / "lost")
-    run_broker()
-    [own] = earlier_backups(config, folder, 1)
-    for name in (of_lost_store, own):
+def left_by_keeping_one(config: BrokerConfig, folder: Path, earlier: list[str]) -> set[str]:
+    """Return the earlier backups that outlast a new one."""
+    for name in earlier:
         (folder / name).mkdir()
-    run_broker()
     with next_backup(config, folder, 1, quiet) as new:
         new.mkdir()
-    assert {path.name for path in folder.glob("[!.]*")} == {of_lost_store, new.name}
+    return {path.name for path in folder.glob("[!.]*")} - {new.name}
+
+
+@pytest.mark.parametrize("kind", [node, master])
+def test_only_backups_of_the_same_store_go(
+    tmp_path: Path, kind: Callable[[Path], BrokerConfig], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # On btrfs and overlayfs, a new file can get the id of a lost one.
+    monkeypatch.setattr(OsDisk, "file_id", lambda *_: "257.07000000")
+    config, folder = kind(tmp_path / "store"), tmp_path / "backup"
+    run_broker(config)
+    [of_lost_store] = earlier_backups(config, folder, 1)
+    shutil.rmtree(tmp_path / "store")
+    run_broker(config)
+    [own] = earlier_backups(config, folder, 1)
+    prefix = f"{config.broker_name}-{'n0' if config.in_group else 0}"
+    of_last_release = f"{prefix}-{zlib.crc32(b'257.07000000'):08x}-2020-01-01T030000Z"
+    run_broker(config)
+    staying = {of_lost_store, of_last_release}
+    assert left_by_keeping_one(config, folder, [own, *staying]) == staying
+
+
+@pytest.mark.parametrize("kind", [node, master])
+def test_an_older_copy_removes_no_backup_of_its_original(
+    tmp_path: Path, kind: Callable[[Path], BrokerConfig]
+) -> None:
+    config, folder = kind(tmp_path / "store"), tmp_path / "backup"
+    run_broker(config)
+    copy = kind(shutil.copytree(tmp_path / "store", tmp_path / "copy"))
+    earlier = earlier_backups(config, folder, 1)
+    assert left_by_keeping_one(copy, folder, earlier) == {*earlier}
+
+
+@pytest.mark.parametrize("kind", [node, master])
+def test_backups_of_a_store_without_an_id_all_stay(
+    tmp_path: Path, kind: Callable[[Path], BrokerConfig]
+) -> None:
+    config, folder = kind(tmp_path / "store"), tmp_path / "backup"
+    run_broker(config)
+    [file] = (tmp_path / "store").rglob("identity.json" if config.in_group else "store-id-*")
+    file.unlink()
+    earlier = earlier_backups(config, folder, 2)
+    assert left_by_keeping_one(config, folder, earlier) == {*earlier}
+
+
+def test_a_master_gets_another_id_with_another_log(tmp_path: Path) -> None:
+    config, ids = master(root := tmp_path / "store"), set()
+
+    def start() -> None:
+        run_broker(config)
+        ids.add(store_id.read(root, OsDisk()))
+
+    start()
+    back_up(config, tmp_path / "backup", quiet)
+    shutil.rmtree(config.commit_log_dir)
+    config.checkpoint_path.unlink()
+    start()
+    shutil.rmtree(config.commit_log_dir)
+    restore(config, tmp_path / "backup", quiet)
+    start()
+    (root / "store-id-0").touch()  # of a store that was copied over this one
+    start()
+    assert len(ids - {"", "0"}) == 4
+
+
+def test_a_backup_must_leave_the_store_its_room(tmp_path: Path) -> None:
+    size, disk = 1 << 20, tmp_path / "disk"
+    with small_disk(disk, size), small_disk(tmp_path / "other", size):
+        config = master(disk / "store", disk_space_enough_free_bytes=0)
+        run_broker(config)
+        before = shutil.disk_usage(disk).free
+        back_up(config, disk / "first", quiet)
+        needed = before - shutil.disk_usage(disk).free
+        for place in disk, tmp_path / "other":
+            spare = shutil.disk_usage(place).free - size * 15 // 100 - needed
+            (place / "filler").write_bytes(bytes(spare - 4096))
+        back_up(config, disk / "second", quiet)
+        steps: list[str] = []
+        with pytest.raises(CallerError, match=r"left before its cleaning limit.*another disk"):
+            back_up(config, disk / "third", steps.append, force=True)
+        assert not [*steps, *disk.glob("third*")]
+        for name in "first", "second":
+            back_up(config, tmp_path / "other" / name, quiet)
+
+
+@pytest.mark.parametrize(
+    ("target", "counts", "is_refused"),
+    [
+        pytest.param("/dev", (1000, 200, 90, 50), True, id="subvolume"),
+        pytest.param("/dev", (1000, 199, 90, 50), False, id="another disk of that size"),
+        pytest.param(".", (100, 100, 90, 50), True, id="quota of the target"),
+        pytest.param(".", (9900, 9000, 90, 50), False, id="quota of the store"),
+    ],
+)
+def test_which_folders_share_the_stores_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str, counts: object, is_refused: bool
+) -> None:
+    (root := tmp_path / "store").mkdir()
+    config, folder = master(root, disk_space_enough_free_bytes=0), tmp_path / target
+    monkeypatch.setattr(backup_room, "_counts", {root: (1000, 200, 90, 50), folder: counts}.get)
+    monkeypatch.setattr(backup_room, "read_disks", lambda *_: [DiskUse(800, 200)])
+    backup_room.require_room(config, folder, [50])
+    with pytest.raises(CallerError) if is_refused else nullcontext():
+        backup_room.require_room(config, folder, [51])
 
 
 def test_links_and_protected_backups_stay(tmp_path: Path, member: MemberStore) -> None:
