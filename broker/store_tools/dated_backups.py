@@ -33,7 +33,7 @@ def _series_name(config: BrokerConfig) -> str:
     disk, root = OsDisk(), config.store_path_root_dir
     with translated_errors(root, "read"):
         if config.in_group:
-            node, own = config.dleger_self_id, stored_id(config.dledger_dir, disk)
+            node, own = config.dleger_self_id, stored_id(config.dledger_dir)
             file_id = disk.file_id(config.dledger_dir / "mark")
         else:
             node, own = str(config.broker_id), store_id.read(root, disk)

@@ -162,11 +162,11 @@ class StoreIdentity:
             self._disk.close(self._locks.pop())
 
 
-def stored_id(folder: Path, disk: Disk) -> str:
+def stored_id(folder: Path) -> str:
     """Return the id of a store that may be in use; "" if its file is missing or damaged."""
     try:
-        return str(json.loads(read_file(disk, folder / _FILE) or b"")["storeId"])
-    except ValueError, KeyError, TypeError:
+        return str(json.loads((folder / _FILE).read_bytes())["storeId"])  # `Disk` opens to write
+    except FileNotFoundError, ValueError, KeyError, TypeError:
         return ""
 
 
