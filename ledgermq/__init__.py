@@ -58,6 +58,9 @@ if TYPE_CHECKING:
         WrongType,
     )
     from ledgermq.client.hooks import Hooks
+    from ledgermq.client.outbox.sender import OutboxSender
+    from ledgermq.client.outbox.tables import outbox_tables
+    from ledgermq.client.outbox.writer import Outbox
     from ledgermq.client.producer.producer import Producer
     from ledgermq.client.producer.transaction_producer import TransactionProducer
     from ledgermq.client.result import MessageQueue, SendResult, SendStatus, Transaction
@@ -90,6 +93,8 @@ __all__ = [
     "NameServerUnreachable",
     "NoLeader",
     "NoReply",
+    "Outbox",
+    "OutboxSender",
     "Pause",
     "Producer",
     "ProducerStats",
@@ -116,6 +121,7 @@ __all__ = [
     "WrongType",
     "__version__",
     "errors",
+    "outbox_tables",
     "sync",
 ]
 
@@ -132,6 +138,8 @@ _MODULES = {
     "Message": "remoting.message",
     "MessageExt": "remoting.message",
     "MessageQueue": "client.result",
+    "Outbox": "client.outbox.writer",
+    "OutboxSender": "client.outbox.sender",
     "Pause": "client.decisions",
     "Producer": "client.producer.producer",
     "ProducerStats": "client.stats",
@@ -151,6 +159,7 @@ _MODULES = {
     "Transaction": "client.result",
     "TransactionProducer": "client.producer.transaction_producer",
     "UserSettings": "client.admin.users",
+    "outbox_tables": "client.outbox.tables",
 }
 
 

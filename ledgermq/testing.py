@@ -29,7 +29,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, overload
 
-from ledgermq import Consumer, ConsumerStats, SimpleConsumer, sync
+from ledgermq import Consumer, ConsumerStats, OutboxSender, SimpleConsumer, sync
 from ledgermq.base.tasks import shielded, start_task
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.client.arguments import to_seconds
@@ -53,7 +53,16 @@ from ledgermq.local.toxiproxy.link_map import LinkMap
 from ledgermq.local.toxiproxy.program import find_toxiproxy
 from ledgermq.tooling.waiting import wait_for
 
-__all__ = ["AsyncFault", "Cluster", "Fault", "SyncCluster", "TrialError", "cluster", "drain"]
+__all__ = [
+    "AsyncFault",
+    "Cluster",
+    "Fault",
+    "SyncCluster",
+    "TrialError",
+    "cluster",
+    "drain",
+    "drain_outbox",
+]
 
 _VICTIM_S = 10.0
 _PAUSE_S = 0.05
@@ -461,3 +470,52 @@ async def _drain(
         await consumer.close()
         await run
     return consumer.stats
+
+
+@overload
+def drain_outbox(sender: sync.OutboxSender, *, timeout: float | timedelta = 30) -> int: ...
+@overload
+def drain_outbox(
+    sender: OutboxSender, *, timeout: float | timedelta = 30
+) -> Coroutine[Any, Any, int]: ...
+def drain_outbox(
+    sender: sync.OutboxSender | OutboxSender, *, timeout: float | timedelta = 30
+) -> int | Coroutine[Any, Any, int]:
+    """Wait until the brokers have every due message of an outbox; return how many it has sent.
+
+    Example:
+        assert drain_outbox(sync.OutboxSender("shop", engine)) == 1
+
+    Await the call if the sender is one of asyncio. A sender that does not run yet is started, and
+    closed at the end. Only committed rows count, and no delayed ones that are not due.
+
+    Raises:
+        TrialError: a message is still there after `timeout`; the text has the last error.
+    """
+    timeout_s = to_seconds("timeout", timeout)
+    if isinstance(sender, OutboxSender):
+        return _drain_outbox(sender, timeout_s)
+    if not isinstance(sender, sync.OutboxSender):
+        raise WrongType(f"a sender of type {type(sender).__name__}", "Give an OutboxSender")
+    work = partial(_drain_outbox, sender._client, timeout_s)
+    if sender._thread is not None:
+        return sender._call(work)
+    with ThreadPoolExecutor(1) as threads:  # this thread may have an event loop
+        return threads.submit(lambda: asyncio.run(work())).result()
+
+
+async def _drain_outbox(sender: OutboxSender, timeout_s: float) -> int:
+    was_running, pump = sender._running is not None, sender._pump
+    before = pump.sent
+    sender._start()
+    try:
+        async with asyncio.timeout(timeout_s):
+            while not await pump.is_drained():  # noqa: ASYNC110 (another process may send the rows)
+                await asyncio.sleep(_PAUSE_S)
+    except TimeoutError:
+        cause = pump.problem or "There was no error, so another sender may hold the lease."
+        raise TrialError(f"The outbox still has messages after {timeout_s:g} s. {cause}") from None
+    finally:
+        if not was_running:
+            await sender.close()
+    return pump.sent - before

@@ -7,6 +7,7 @@ may share one client.
 from .admin import Admin
 from .consumer import Consumer
 from .message import MessageExt
+from .outbox import Outbox, OutboxSender
 from .polling import PullConsumer, Reader
 from .producers import Producer, TransactionProducer
 from .simple_consumer import SimpleConsumer
@@ -15,6 +16,8 @@ __all__ = [
     "Admin",
     "Consumer",
     "MessageExt",
+    "Outbox",
+    "OutboxSender",
     "Producer",
     "PullConsumer",
     "Reader",

@@ -1,0 +1,10 @@
+"""The app's configuration."""
+
+from django.apps import AppConfig
+
+
+class OutboxConfig(AppConfig):
+    """The default label would be "django"."""
+
+    name = "ledgermq.django"
+    label = "ledgermq"

@@ -1,0 +1,40 @@
+"""Creates the outbox's tables, from the definition that Alembic gets too."""
+
+from typing import Any, ClassVar
+
+from django.db import migrations, router
+from django.db.migrations.operations.base import Operation
+
+from ledgermq.client.outbox.sql.schema import definition
+
+
+class CreateTables(Operation):
+    """The tables have no models. `sqlmigrate` shows their statements."""
+
+    def state_forwards(self, app_label: str, state: Any) -> None:
+        """Change no model."""
+
+    def database_forwards(self, app_label: str, schema_editor: Any, *_: Any) -> None:
+        """Create the tables."""
+        _execute(app_label, schema_editor, drop=False)
+
+    def database_backwards(self, app_label: str, schema_editor: Any, *_: Any) -> None:
+        """Drop the tables."""
+        _execute(app_label, schema_editor, drop=True)
+
+    def describe(self) -> str:
+        """Return the text for `migrate --plan`."""
+        return "Create the tables of the outbox"
+
+
+def _execute(app_label: str, editor: Any, *, drop: bool) -> None:
+    if router.allow_migrate(editor.connection.alias, app_label):
+        for statement in definition(editor.connection.vendor, drop=drop):
+            editor.execute(statement, None)
+
+
+class Migration(migrations.Migration):
+    """The first version of the tables."""
+
+    initial = True
+    operations: ClassVar = [CreateTables()]
