@@ -126,7 +126,7 @@ class OutboxSender:
             asyncio.run(OutboxSender("shop", engine).serve())
         """
         with stop_on_signal() as stop:
-            await run_until(stop, self, self.run)
+            await run_until(stop, self, self.run, "outbox sender")
 
     def _start(self) -> None:
         if self._closing is not None:

@@ -95,4 +95,4 @@ class OutboxSender(BlockingClient[sender.OutboxSender]):
             sync.OutboxSender("shop", "sqlite:///shop.db").serve()
         """
         with stop_on_signal() as stop, self, suppress(ClientClosed):
-            self._call(partial(run_until, stop, self._client, self._client.run))
+            self._call(partial(run_until, stop, self._client, self._client.run, "outbox sender"))

@@ -44,13 +44,16 @@ class _Consumer(Protocol):
 
 
 async def run_until(
-    stop: StopRequest, consumer: _Consumer, run: Callable[[], Awaitable[None]]
+    stop: StopRequest,
+    consumer: _Consumer,
+    run: Callable[[], Awaitable[None]],
+    kind: str = "consumer",
 ) -> None:
     """Await `run` of a started consumer, which is closed when the stop is requested."""
 
     async def close_on_request() -> None:
         await stop.wait()
-        log.info("consumer of %s is stopping; a second signal exits at once", consumer.group)
+        log.info("%s of %s is stopping; a second signal exits at once", kind, consumer.group)
         await consumer.close()
 
     closing = start_task(close_on_request())

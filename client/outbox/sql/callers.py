@@ -127,7 +127,7 @@ def _has_transaction(db: sqlite3.Connection) -> bool:
 def _need_transaction(has_one: bool) -> None:
     if not has_one:
         raise InvalidArgument(
-            "the connection commits each statement, so the message would not depend on your changes",
+            "the connection commits each statement, so no rollback could undo the send",
             "Begin a transaction first; in Django, with transaction.atomic()",
         )
 

@@ -1,0 +1,195 @@
+"""The sender keeps each key's order, and outlasts refusals, outages and other senders."""
+
+import asyncio
+import os
+from collections import defaultdict
+
+import pytest
+import sqlalchemy as sa
+from prometheus_client import REGISTRY
+
+from ledgermq import Admin, InvalidArgument, OutboxSender, sync, testing
+from ledgermq.client.outbox import metric, pump
+from ledgermq.client.outbox.row_producer import QueuesChanged, RowProducer
+from ledgermq.client.outbox.sql import store
+from ledgermq.client.outgoing import prepare_plain
+from tests.integration.broker.layout.pair import pair
+from tests.support import until
+from tests.support.ports import reserve_port
+
+from .conftest import TABLES, committed, send
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(pump, "POLL_S", 0.01)
+    monkeypatch.setattr(pump, "RETRY_S", 0.05)
+    monkeypatch.setattr(store, "BATCH_ROWS", 20)
+    monkeypatch.setattr(store, "MAX_BACKOFF_S", 0)
+
+
+def send_numbers(db, count, keys, **parts):
+    def work(box, connection):
+        for n in range(count):
+            box.send(connection, "T", f"{n % keys} {n}", key=str(n % keys), **parts)
+
+    committed(db, work)
+
+
+def assert_in_order(bodies, count, keys):
+    found = defaultdict(list)
+    for key, n in (map(int, body.split()) for body in bodies):
+        found[key].append(n)
+    assert found == {key: [*range(key, count, keys)] for key in range(keys)}
+
+
+async def test_shared_requests_use_the_queues_of_a_producer(db, group):
+    await group.create_topic("T", 4)
+    send_numbers(db, 100, 7)
+    assert await testing.drain_outbox(OutboxSender("shop", db.url, group.names)) == 100
+    messages = await group.messages(queues=4)
+    assert_in_order([m.body for m in messages], 100, 7)
+    async with RowProducer("p", group.names) as producer:
+        route = await producer.route("T")
+    assert all(m.queue_id == route.queue_of(m.key).queue_id for m in messages)
+
+
+async def test_priorities_and_delay_levels_are_not_lost_in_a_shared_request(sqlite, group):
+    async with Admin(group.names) as admin:
+        await admin.create_topic("P", priorities=3)
+    send(sqlite, *"x" * 21, topic="P")
+    send(sqlite, "urgent", topic="P", priority=2)
+    send(sqlite, "late", topic="P", delay_level=18)
+    await testing.drain_outbox(OutboxSender("shop", sqlite.url, group.names))
+    found = {(m.body, m.priority or 0) for m in await group.messages("P", 24)}
+    assert found == {(b"x", 0), (b"urgent", 2)}
+
+
+async def test_a_shared_request_is_not_sent_after_its_keys_have_moved(tmp_path):
+    async with pair(tmp_path) as both, RowProducer("p", both.address, timeout=30) as producer:
+        old = await producer.route("T")
+        outs = [prepare_plain("T", "x", "", str(n), f"{n:032}") for n in range(30)]
+        queue_of = producer.queue_of(old)
+        await both.change(2, 2, is_strict=True)
+        with pytest.raises(QueuesChanged):
+            await producer.send_together([o for o in outs if queue_of(o) == queue_of(outs[0])], old)
+        assert not [1 for name in "AB" for n in (0, 1) if await both.pulled(name, queue_id=n)]
+
+
+async def test_a_refused_row_holds_only_its_key(db, group, caplog):
+    send(db, *"x" * 20)
+    [refused] = send(db, os.urandom(70_000), key="a")
+    send(db, *["behind"] * 30, key="a")
+    send(db, "no topic", topic="Missing")
+    send(db, "other case", topic="t")
+    send(db, "other", key="b")
+    async with OutboxSender("shop", db.engine, group.names, timeout=0.3) as sender:
+        await until(lambda: db.waiting() == 33, what="the other keys")
+        await until(lambda: len(db.rows("SELECT id FROM ledgermq_outbox WHERE attempts > 1")) == 3)
+        assert await group.bodies() == [*"x" * 20, "other"]
+        [(error,)] = db.rows(f"SELECT error FROM ledgermq_outbox WHERE msg_id = '{refused}'")
+        assert error.startswith("BrokerRefused")
+        assert caplog.text.count(refused) == 1
+        db.rows(f"DELETE FROM ledgermq_outbox WHERE msg_id = '{refused}'")
+        for topic in "Missing", "t":
+            await group.create_topic(topic)
+        await testing.drain_outbox(sender)
+    assert (await group.bodies())[21:] == ["behind"] * 30
+    assert await group.bodies("t") == ["other case"]
+
+
+async def test_a_refused_row_in_a_shared_request_holds_only_its_key(sqlite, group):
+    send(sqlite, *"x" * 20)
+    send(sqlite, "before", key="b")
+    send(sqlite, "refused", key="a")
+    send(sqlite, "after", key="b")
+    sqlite.rows("UPDATE ledgermq_outbox SET properties = CAST(properties || 'p' || char(1)"
+                " || hex(zeroblob(16300)) || char(2) AS BLOB) WHERE id = 22")  # fmt: skip
+    async with OutboxSender("shop", sqlite.engine, group.names):
+        await until(lambda: sqlite.waiting() == 1)
+    assert (await group.bodies())[20:] == ["before", "after"]
+
+
+async def test_the_next_sender_stores_no_copy_of_undeleted_rows(db, group, monkeypatch):
+    def dies_at_the_second_batch(connection, sent, failed):
+        if db.waiting() <= 20:
+            raise OSError("the database is gone")
+        settle(connection, sent, failed)
+
+    settle = store.settle
+    send_numbers(db, 40, 3)
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "settle", dies_at_the_second_batch)
+        async with OutboxSender("shop", db.engine, group.names) as sender:
+            await until(lambda: "is gone" in sender._pump.problem)
+    (await group.leader())._appender.recent.take_over([])  # only the key index has them now
+    assert await testing.drain_outbox(OutboxSender("shop", db.engine, group.names)) == 20
+    assert_in_order(await group.bodies(), 40, 3)
+
+
+async def test_open_transactions_delay_no_other_row(db, group):
+    if db.kind == "sqlite":
+        pytest.skip("it has one writer at a time")
+    [delayed] = send(db, "not cancelled", delay=0.001)
+    async with OutboxSender("shop", db.engine, group.names) as sender:
+        with db.engine.connect() as cancelling, db.engine.connect() as slow:
+            assert sync.Outbox().cancel(cancelling, delayed)
+            sync.Outbox().send(slow, "T", "slow")
+            send(db, *"x" * 50)
+            await until(lambda: db.waiting() == 1, 20, "the committed rows")
+            slow.commit()
+        await testing.drain_outbox(sender)
+    assert sorted((await group.bodies())[50:]) == ["not cancelled", "slow"]
+
+
+async def test_a_sender_starts_without_tables_and_outlasts_the_broker(sqlite, group, caplog):
+    TABLES.drop_all(sqlite.engine)
+    await group.stop()
+    async with OutboxSender("shop", sqlite.engine, group.names, timeout=0.1) as sender:
+        await until(lambda: "migrations have created" in caplog.text)
+        TABLES.create_all(sqlite.engine)
+        send_numbers(sqlite, 9, 2)
+        await until(lambda: "sent again later" in caplog.text)
+        await group.start()
+        await testing.drain_outbox(sender)
+    assert_in_order(await group.bodies(), 9, 2)
+
+
+async def test_a_sender_without_brokers_reports_the_age_and_blocks_no_other(sqlite, group):
+    send(sqlite, "x")
+    sqlite.rows("UPDATE ledgermq_outbox SET due_ms = due_ms - 99000")
+    async with OutboxSender(
+        "shop", sqlite.engine, f"127.0.0.1:{reserve_port()}", timeout=0.1
+    ) as lost:
+        with pytest.raises(testing.TrialError, match="no name server answered"):
+            await until(lambda: lost._pump.problem) and await testing.drain_outbox(
+                lost, timeout=0.1
+            )
+        assert REGISTRY.get_sample_value(metric.NAME) >= 99
+        assert await testing.drain_outbox(OutboxSender("shop", sqlite.url, group.names), timeout=8)
+
+
+async def test_one_sender_works_and_another_continues_after_its_close(db, group):
+    first, second = (OutboxSender("shop", db.engine, group.names) for _ in range(2))
+    running = asyncio.create_task(first.run())
+    await until(first._pump._lease.is_held)
+    async with second:
+        send(db, "a")
+        assert await testing.drain_outbox(second) == 0
+        await first.close()
+        await running
+        send(db, "b")
+        await testing.drain_outbox(second, timeout=8)
+    assert await group.bodies() == ["a", "b"]
+
+
+async def test_a_database_in_memory_can_only_be_drained(group):
+    options = {"poolclass": sa.StaticPool, "connect_args": {"check_same_thread": False}}
+    engine = sa.create_engine("sqlite://", **options)
+    TABLES.create_all(engine)
+    with engine.begin() as connection:
+        sync.Outbox().send(connection, "T", "x")
+    with pytest.raises(InvalidArgument, match="uncommitted rows"):
+        await OutboxSender("shop", engine, group.names).start()
+    assert await testing.drain_outbox(OutboxSender("shop", engine, group.names)) == 1
+    engine.dispose()
