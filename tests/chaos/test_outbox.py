@@ -95,9 +95,8 @@ class Senders:
                 assert process.returncode == -signal.SIGKILL
                 self.processes.remove(process)
         while len(self.processes) < 2:
-            self.processes.append(
-                process := subprocess.Popen(self._command, stdout=subprocess.PIPE)
-            )
+            process = subprocess.Popen(self._command, stdout=subprocess.PIPE)  # noqa: ASYNC220
+            self.processes.append(process)
             with process.stdout:
                 await asyncio.to_thread(process.stdout.readline)
 
@@ -201,7 +200,7 @@ async def inject_faults(db, groups, senders, count):
 async def test_committed_messages_arrive_in_order(tmp_path, kind, mode, faults):
     async def count():
         leaders = [await group.leader() for group in groups]
-        return sum(app.engine.reader.max_offset("shop", n) for app in leaders for n in (0, 1))
+        return sum(app.reader.max_offset("shop", n) for app in leaders for n in (0, 1))
 
     async with AsyncExitStack() as stack:
         db = stack.enter_context(database(kind))

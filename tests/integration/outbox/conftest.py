@@ -1,4 +1,4 @@
-"""A test with `db` runs on SQLite in the quick tests, on PostgreSQL in `smoke`, and on all in a job."""
+"""A test with `db` runs on SQLite in the quick tests, on PostgreSQL in `smoke`, and in a job."""
 
 from collections.abc import Callable
 

@@ -57,5 +57,5 @@ assert "sqlalchemy" not in sys.modules
 sys.modules["sqlalchemy"] = None
 sync.Outbox()
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.stderr.endswith("Install it: pip install 'ledgermq[outbox]'\n")

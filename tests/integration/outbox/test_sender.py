@@ -122,7 +122,7 @@ async def test_the_next_sender_stores_no_copy_of_undeleted_rows(db, group, monke
         patch.setattr(store, "settle", dies_at_the_second_batch)
         async with OutboxSender("shop", db.engine, group.names) as sender:
             await until(lambda: "is gone" in sender._pump.problem)
-    (await group.leader())._appender.recent.take_over([])  # only the key index has them now
+    (await group.leader()).requests.recent.take_over([])  # only the key index has them now
     assert await testing.drain_outbox(OutboxSender("shop", db.engine, group.names)) == 20
     assert_in_order(await group.bodies(), 40, 3)
 

@@ -65,7 +65,7 @@ async def test_a_message_arrives_with_all_its_parts(db, group):
         {"delay": 1, "deliver_at": 1},
         {"queue": ("T", "b", 0)},
     ],
-    ids=lambda wrong: "-".join(wrong),
+    ids="-".join,
 )
 def test_a_message_that_no_broker_takes_is_not_inserted(sqlite, wrong):
     with sqlite.engine.begin() as connection, pytest.raises((InvalidArgument, WrongType)):
