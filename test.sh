@@ -14,7 +14,7 @@ FEW_EXAMPLES=--hypothesis-profile=quick
 DRILL=tests/chaos/test_drill.py::test_killed_leader
 # The files with the smoke mark; the others take long to import.
 SMOKE="tests/interop/test_java_failover.py tests/interop/test_proxy.py tests/drill/test_dashboard.py
-  tests/drill/test_raft_page.py tests/drill/test_raft_outages.py"
+  tests/drill/test_raft_page.py tests/drill/test_raft_outages.py tests/integration/outbox"
 # The quick tests would import the tests with processes, only to leave them out.
 WITHOUT_PROCESSES="--ignore tests/chaos --ignore tests/drill --ignore tests/interop"
 
@@ -25,7 +25,7 @@ usage: test.sh [COMMAND]
 Continuous integration:
   first             the default: unit tests, scenarios, golden files and a killed leader
   check             lint, types, import rules, the other quick tests, 20 seeds of the simulation
-  smoke             a Java client, a gRPC client, the dashboard in a browser, and a chaos run
+  smoke             a Java client, a gRPC client, the dashboard, the outbox on PostgreSQL, a chaos run
 
 Jobs, which take --list and --help:
   release           the core and the most urgent other jobs on one commit, in 60 minutes
@@ -126,6 +126,11 @@ has_go() {
     (cd tests/interop/go_grpc && go list -m) >/dev/null 2>&1
 }
 
+# Debian keeps the server's programs off the PATH.
+has_postgres() {
+    has pg_ctl || ls /usr/lib/postgresql/*/bin/pg_ctl >/dev/null 2>&1
+}
+
 need_compiler() {
     need "a C compiler" "gcc libc6-dev python3-dev zlib1g-dev" has_compiler
 }
@@ -202,8 +207,9 @@ smoke() {
     fi
     need "a JDK with Maven" "default-jdk-headless maven" has javac mvn
     need Chromium "chromium fonts-liberation" has "${CHROMIUM:-chromium}"
+    need PostgreSQL postgresql has_postgres
     # shellcheck disable=SC2086  # a list of arguments
-    part "Java client, gRPC client, dashboard" tool pytest -q --timeout 300 --durations 3 -m smoke $SMOKE
+    part "Java client, gRPC client, dashboard, outbox" tool pytest -q --timeout 300 --durations 3 -m smoke $SMOKE
     [ -z "${background_pid:-}" ] || part "Rest of the short chaos run" await_background
 }
 

@@ -43,7 +43,7 @@ plugins:
 nav:
   - Getting started: [index.md, installation.md, quickstart.md]
   - Guides:
-      - Programs: [python.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, drills.md, chaos.md, raft.md]
+      - Programs: [python.md, outbox.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, drills.md, chaos.md, raft.md]
       - Clusters:
           [deploy.md, containers.md, security.md, failover.md, relay.md, site-loss.md, migrate.md]
       - Operations:

@@ -168,3 +168,20 @@ groups:
         annotations:
           summary: "{{ $labels.node_id }} has removed messages that its archive lacks"
           description: "Its disk is full. Repair the archive, or set cleanFileForciblyEnable=false to reject sends instead."
+
+      # The next two need the metrics of your own programs: docs/outbox.md, "Watch it".
+      - alert: LedgermqOutboxBehind
+        expr: max by (job) (ledgermq_outbox_oldest_due_seconds) > 60
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A message has waited for {{ $value | humanizeDuration }} in the outbox of {{ $labels.job }}"
+          description: "Start an OutboxSender, or read its log and the column error of the table ledgermq_outbox."
+
+      - alert: LedgermqOutboxUnwatched
+        expr: max by (job) (max_over_time(ledgermq_outbox_oldest_due_seconds[1d])) unless max by (job) (ledgermq_outbox_oldest_due_seconds)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "No process of {{ $labels.job }} reports on its outbox any more"
+          description: "Its senders have stopped, or cannot reach the database."

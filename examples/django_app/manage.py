@@ -1,4 +1,4 @@
-"""A Django project whose views send messages, and whose management command consumes them.
+"""A Django project whose views send messages, and whose worker consumes them.
 
 docs/django.md says how to run it. The name server is that of NAMESRV_ADDR, else localhost:9876.
 """

@@ -32,7 +32,7 @@ SEQUENCES = {
     "invoices.py": r"order \d",
     "shipping.py": r"^shipped",
     "decide.py": r"order 3",
-    "checkout.py": r"^check",
+    "sender.py": r".*",
     "tracking.py": r"order-\d",
 }
 # The brokers examine consumer groups periodically, so a reader repeats this command.

@@ -15,7 +15,7 @@ from ledgermq import testing
 from tests.drill.fast_try import ROOT
 from tests.support import wait_until
 from tests.support.output import read_line
-from tests.unit.docs.blocks import blocks_of
+from tests.unit.docs.blocks import blocks_of, outputs_of
 
 pytestmark = pytest.mark.slow
 
@@ -156,3 +156,13 @@ async def test_cancelled_start_leaves_nothing(
             raise AssertionError("a cluster needs longer")
     assert not processes_in(str(tmp_path))
     assert not os.listdir(tmp_path)  # noqa: PTH208
+
+
+def test_the_transaction_producer_of_the_reference(tmp_path: Path) -> None:
+    page = ROOT / "docs" / "reference" / "python-clients.md"
+    [program] = (block for block in blocks_of(page) if "TransactionProducer(" in block.text)
+    with testing.cluster() as cluster:
+        env = os.environ | {"NAMESRV_ADDR": cluster.nameserver, "PYTHONPATH": str(ROOT)}
+        command = [sys.executable, "-c", program.text]
+        printed = subprocess.check_output(command, cwd=tmp_path, env=env, text=True, timeout=90)
+    assert sorted(printed.splitlines()) == sorted(outputs_of(page)[program.line].splitlines())

@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import sync, testing
+from tests.chaos import shop
 from tests.drill.fast_try import ROOT
 from tests.drill.web_apps import http, python
 from tests.support import free_ports, wait_until
@@ -27,6 +28,7 @@ from tests.support.postgres import pgbouncer, postgres
 pytestmark = [pytest.mark.slow, pytest.mark.postgres, pytest.mark.timeout(600)]
 
 PAGE = (ROOT / "docs" / "django.md").read_text("utf-8")
+SENDER = "python manage.py send_outbox"
 CUSTOMERS, LOCK_S, OUTAGE_S, STOCK = 6, 20, 10, 100_000
 
 
@@ -61,7 +63,7 @@ def database(tmp_path, monkeypatch):
 
 @pytest.mark.usefixtures("database")
 def test_the_tests_of_the_tutorial():
-    assert " 6 passed in " in run(*command("pytest"))
+    assert " 5 passed in " in run(*command("pytest"))
 
 
 @pytest.mark.pgbouncer
@@ -108,18 +110,19 @@ class Customers:
 
 @pytest.mark.timeout(700)
 def test_each_committed_order_is_handled_once(database, monkeypatch, capfd):
-    """Two web processes and two workers run through all faults."""
+    """Two web processes, a sender and two workers run through all faults."""
 
     def start_worker(metrics_port):
         words = command("python manage.py reserve_stock")[1:-1]
         return stack.enter_context(python(*words, metrics_port))
 
-    port, *metrics_ports = free_ports(3)
+    port, sender_port, *metrics_ports = free_ports(4)
     with testing.cluster() as cluster, ExitStack() as stack:
         monkeypatch.setenv("NAMESRV_ADDR", cluster.nameserver)
         admin = stack.enter_context(sync.Admin(timeout=20))
         options = "--bind", f"127.0.0.1:{port}", "--no-control-socket"
         web = stack.enter_context(python("-m", *command("gunicorn"), *options))
+        sender = stack.enter_context(python(*command(SENDER)[1:-1], sender_port))
         workers = [*map(start_worker, metrics_ports)]
         wait_until(lambda: http(port, "/orders/1")[0] == 404, 60, "the web server")
         customers, threads = Customers(port), stack.enter_context(ThreadPoolExecutor(CUSTOMERS))
@@ -127,7 +130,6 @@ def test_each_committed_order_is_handled_once(database, monkeypatch, capfd):
         buying = [threads.submit(customers.buy) for _ in range(CUSTOMERS)]
         customers.await_progress()
 
-        # The table of outcomes stays free, so a check would abort the waiting orders.
         numbers(f"BEGIN; LOCK shop_order, shop_stock; SELECT pg_sleep({LOCK_S}); COMMIT")
         customers.await_progress()
         assert sum(took_s > LOCK_S / 2 for took_s in [*customers.accepted.values()]) >= 4
@@ -158,19 +160,51 @@ def test_each_committed_order_is_handled_once(database, monkeypatch, capfd):
 
         check_orders(admin, customers.accepted.keys())
         assert "messaging_process_duration_seconds_bucket" in "".join(map(metrics, metrics_ports))
-    assert [process.returncode for process in (web, *workers)] == [0, 0, 0]
+        assert "\nledgermq_outbox_oldest_due_seconds " in metrics(sender_port)
+    assert [process.returncode for process in (web, sender, *workers)] == [0] * 4
     logs = capfd.readouterr().err
     assert "the database is unavailable" in logs
     assert re.search(r"INFO shop.stock: order \d+ is reserved", logs)
 
 
-def check_orders(admin, accepted):
-    def status():
-        return run("mqadmin", "brokerStatus", "-c", "RaftCluster")
+SCENARIO = """
+import os, sys, time
+import django
 
-    # A new leader asks a rollback again for five minutes, because the sender is still connected.
-    wait_until(lambda: "open transactions" not in status(), 420, "the transaction checks")
-    assert not re.search("(overruled|refused)Commits", status())
+os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
+django.setup()
+from django.test import Client
+from shop.models import Order, Reservation, Stock
+
+if sys.argv[1] == "load":
+    for number in range(200):
+        order = {"id": number, "item": "tea", "quantity": 1}
+        response = Client(SERVER_NAME="localhost").post("/orders", order, "application/json")
+        assert response.status_code == 202
+        time.sleep(0.1)
+else:
+    # Chaos waits for the consumer groups, and cannot see the outbox.
+    end = time.monotonic() + 60
+    while Reservation.objects.count() < 200 and time.monotonic() < end:
+        time.sleep(0.2)
+    found = Order.objects.count(), Reservation.objects.count(), Stock.objects.get().available
+    print("%d orders, %d reservations, %d teas" % found)
+"""
+
+
+@pytest.mark.usefixtures("database")
+def test_ledgermq_chaos_passes(tmp_path):
+    Path("scenario.py").write_text(SCENARIO)
+    workers = f"--worker '{SENDER} shop' --worker 'python manage.py reserve_stock'"
+    words = shlex.split(f"{workers} --check 'python scenario.py check' -- python scenario.py load")
+    printed = run(sys.executable, "-m", "ledgermq", "chaos", *words)
+    print(printed)
+    assert f"check: 200 orders, 200 reservations, {STOCK - 200} teas" in printed
+    assert shop.report(tmp_path / "app")["violations"] == []
+
+
+def check_orders(admin, accepted):
+    wait_until(lambda: not numbers("SELECT id FROM ledgermq_outbox"), 90, "the outbox")
     wait_until(lambda: not any(queue.lag for queue in admin.lag("stock")), 90, "the backlog")
     orders = set(numbers("SELECT id FROM shop_order"))
     good = set(numbers("SELECT id FROM shop_order WHERE item = 'tea' AND quantity = 1"))

@@ -1,4 +1,4 @@
-"""The view writes `Order` and `Outcome`; the worker writes `Reservation` and `Stock`."""
+"""The view writes `Order`; the worker writes `Reservation` and `Stock`."""
 
 from django.db import models
 
@@ -9,14 +9,6 @@ class Order(models.Model):
     id = models.BigIntegerField(primary_key=True)
     item = models.TextField()
     quantity = models.PositiveIntegerField()
-
-
-class Outcome(models.Model):
-    """The outcome of a message's transaction. The first insert wins: the view's or the check's."""
-
-    msg_id = models.TextField(primary_key=True)
-    is_committed = models.BooleanField()
-    created = models.DateTimeField(auto_now_add=True)
 
 
 class Reservation(models.Model):

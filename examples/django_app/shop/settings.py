@@ -2,7 +2,7 @@
 
 SECRET_KEY = "only for this example"
 ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
-INSTALLED_APPS = ["shop"]
+INSTALLED_APPS = ["ledgermq.django", "shop"]
 ROOT_URLCONF = "shop.views"
 TIME_ZONE = "UTC"
 DATABASES = {

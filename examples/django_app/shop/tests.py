@@ -1,22 +1,21 @@
 """Tests with real brokers and a real database: `pytest`."""
 
-from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import DEFAULT, Mock, patch
+from unittest.mock import DEFAULT, patch
 
 import pytest
 from django import db
+from django.db.transaction import atomic, set_rollback
 from django.test import Client
 
 from ledgermq import sync, testing
 
 from . import stock
-from .messaging import check
-from .models import Order, Outcome, Stock
+from .models import Stock
 
 pytestmark = [
-    # Handlers run in other threads, which see only committed rows.
+    # The sender and the handlers have their own connections, which see only committed rows.
     pytest.mark.django_db(transaction=True),
-    # The process keeps its producer, so all tests need the same cluster.
+    # One cluster for all tests saves their time.
     pytest.mark.usefixtures("ledgermq_session_cluster"),
 ]
 
@@ -32,7 +31,8 @@ def place(order_id: int, item: str = "tea", quantity: int = 2) -> int:
 
 
 def work() -> tuple[int, int, int]:
-    """Run the worker; return its acknowledgements, its dead letters, and the remaining tea."""
+    """Send and handle all messages; return the acknowledgements, dead letters and teas left."""
+    testing.drain_outbox(sync.OutboxSender("shop", db.connection))
     stats = testing.drain(stock.new_consumer(), stock.handler)
     assert stats.retried == 0
     return stats.acknowledged, stats.dead_lettered, Stock.objects.get().available
@@ -62,19 +62,9 @@ def test_a_database_outage_uses_no_retry() -> None:
         assert work() == (1, 0, 8)
 
 
-def test_the_check_finds_a_committed_order() -> None:
-    assert place(1) == 202
-    assert check(Mock(msg_id=Outcome.objects.get().msg_id)) is True
+def test_a_rollback_sends_nothing() -> None:
+    with atomic():
+        assert place(1) == 202
+        set_rollback(True)
+    assert place(2) == 202
     assert work() == (1, 0, 8)
-
-
-def test_an_early_check_fences_the_order() -> None:
-    def check_first(msg_id: str, **_: object) -> object:
-        with ThreadPoolExecutor() as thread:
-            assert thread.submit(check, Mock(msg_id=msg_id)).result() is False
-        return DEFAULT
-
-    outcomes = Outcome.objects
-    with patch.object(outcomes, "create", wraps=outcomes.create, side_effect=check_first):
-        assert place(1) == 503
-    assert not Order.objects.exists()

@@ -11,23 +11,18 @@ from django.urls import path
 from django.views.decorators.http import require_POST
 from pydantic import ValidationError
 
-from ledgermq import ClientError
-
-from .messaging import OrderBody, get_producer
-from .models import Order, Outcome, Reservation
+from .messaging import OrderBody, outbox
+from .models import Order, Reservation
 
 log = logging.getLogger(__name__)
 
 
 def store(body: OrderBody) -> OrderBody:
     """Commit a new order together with its message; return the stored order with that id."""
-    # The database must commit first. `durable` refuses an outer transaction, as of ATOMIC_REQUESTS.
-    with get_producer().begin("Orders", body) as transaction, atomic(durable=True):
+    with atomic():
         order, is_new = Order.objects.get_or_create(id=body.id, defaults=body.model_dump())
         if is_new:
-            Outcome.objects.create(msg_id=transaction.msg_id, is_committed=True)
-        else:
-            transaction.rollback()
+            outbox.send(db.connection, "Orders", body)
     return OrderBody.model_validate(order, from_attributes=True)
 
 
@@ -40,7 +35,7 @@ def place(request: HttpRequest) -> JsonResponse:
         return JsonResponse({"detail": str(error)}, status=422)
     try:
         order = store(body)
-    except (ClientError, db.Error) as error:
+    except db.Error as error:
         log.warning("order %d is not confirmed: %s", body.id, error)
         return JsonResponse({"detail": "The order is not confirmed. Send it again."}, status=503)
     if order != body:

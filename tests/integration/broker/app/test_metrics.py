@@ -22,6 +22,7 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageRequestV2
+from ledgermq.client.outbox import metric as outbox_metric
 from tests.support import free_ports, until
 from tests.support.brokers import ALONE, HOST, Brokers, broker_config
 from tests.support.disks import FaultyDisk
@@ -107,7 +108,7 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
         known = {*found, *await scrape(port), *await scrape(name_server_port)}
         # These need TLS, or a filling disk: see retention/test_holders.py.
         absent = {"ledgermq_certificate_expiring", "ledgermq_consumer_held_bytes"}
-        absent.add("ledgermq_topic_held_bytes")
+        absent |= {"ledgermq_topic_held_bytes", outbox_metric.NAME}
         assert used_names() - known == absent
 
 

@@ -8,7 +8,6 @@ from opentelemetry.metrics import set_meter_provider
 from opentelemetry.sdk.metrics import MeterProvider
 from prometheus_client import start_http_server
 
-from ...messaging import get_producer
 from ...stock import handler, new_consumer
 
 
@@ -24,5 +23,4 @@ class Command(BaseCommand):
         if metrics_port:
             set_meter_provider(MeterProvider([PrometheusMetricReader()]))
             start_http_server(metrics_port, "127.0.0.1")
-        get_producer()  # responds to transaction checks, also while no web process has a producer
         new_consumer().serve(handler)
