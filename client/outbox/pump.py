@@ -82,9 +82,10 @@ class Pump:
                 await wait_up_to(RETRY_S, step())
 
     async def is_drained(self) -> bool:
-        """Return whether no row is due."""
+        """Return whether no row is due, and `sent` is complete."""
         due_ms = (await self._database.call(store.read_state)).due_ms
-        return due_ms is None or due_ms > wall_ms()
+        is_idle = all(task.done() for task in self._topics.values())
+        return is_idle and (due_ms is None or due_ms > wall_ms())
 
     async def _poll(self) -> float:
         """Start a task for each topic that needs one; return the time until the next poll."""

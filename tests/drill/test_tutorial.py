@@ -173,7 +173,9 @@ import django
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
 django.setup()
+from django.db import connection
 from django.test import Client
+from ledgermq import sync, testing
 from shop.models import Order, Reservation, Stock
 
 if sys.argv[1] == "load":
@@ -182,11 +184,8 @@ if sys.argv[1] == "load":
         response = Client(SERVER_NAME="localhost").post("/orders", order, "application/json")
         assert response.status_code == 202
         time.sleep(0.1)
+    testing.drain_outbox(sync.OutboxSender("shop", connection), timeout=120)
 else:
-    # Chaos waits for the consumer groups, and cannot see the outbox.
-    end = time.monotonic() + 60
-    while Reservation.objects.count() < 200 and time.monotonic() < end:
-        time.sleep(0.2)
     found = Order.objects.count(), Reservation.objects.count(), Stock.objects.get().available
     print("%d orders, %d reservations, %d teas" % found)
 """

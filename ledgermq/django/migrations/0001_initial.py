@@ -5,14 +5,18 @@ from typing import Any, ClassVar
 from django.db import migrations, router
 from django.db.migrations.operations.base import Operation
 
-from ledgermq.client.outbox.sql.schema import definition
+from ledgermq.client.outbox.sql.schema import LEASE, ROWS, definition
+from ledgermq.django.fields import fields_of, options_of
 
 
 class CreateTables(Operation):
-    """The tables have no models. `sqlmigrate` shows their statements."""
+    """Unlike the models, this has the indexes and the collation. `sqlmigrate` shows its SQL."""
 
     def state_forwards(self, app_label: str, state: Any) -> None:
-        """Change no model."""
+        """Add the models."""
+        for name, table in ("OutboxRow", ROWS), ("OutboxLease", LEASE):
+            model = migrations.CreateModel(name, [*fields_of(table).items()], options_of(table))
+            model.state_forwards(app_label, state)
 
     def database_forwards(self, app_label: str, schema_editor: Any, *_: Any) -> None:
         """Create the tables."""

@@ -203,6 +203,10 @@ def run(prefix):
 def main():
     for target in (), ("ledgermq", "zero"), ():
         call_command("migrate", *target, verbosity=0)
+    call_command("makemigrations", "--check", verbosity=0)
+    with transaction.atomic():
+        announce(connection, "of an earlier test")
+    call_command("flush", "--no-input", verbosity=0)
     Base.metadata.create_all(engine)
     with engine.begin() as db:
         db.exec_driver_sql(SAVE("old"))
