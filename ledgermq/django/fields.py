@@ -20,8 +20,9 @@ def fields_of(table: Any) -> dict[str, Any]:
         is_automatic = column is table.autoincrement_column
         kind = models.BigAutoField if is_automatic else _FIELDS[type(column.type).__name__]
         length = getattr(column.type, "length", None)
+        is_key = column.primary_key
         found[column.name] = kind(
-            primary_key=column.primary_key, null=column.nullable, max_length=length
+            primary_key=is_key, serialize=not is_key, null=column.nullable, max_length=length
         )
     return found
 

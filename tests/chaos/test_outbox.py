@@ -40,7 +40,7 @@ from ledgermq.client.outbox import lease, row_producer
 from ledgermq.client.outbox.sql import store
 
 url, names, authority, user, password, mode = sys.argv[1:]
-lease.LEASE_MS, store.BATCH_ROWS, store.MAX_BACKOFF_S, armed = 3000, 40, 2, {}
+lease.LEASE_MS, store.BATCH_ROWS, store.MAX_BACKOFF_MS, armed = 3000, 40, 2000, {}
 signal.signal(signal.SIGUSR1, lambda *_: armed.update(settle=signal.SIGKILL))
 signal.signal(signal.SIGUSR2, lambda *_: armed.update(_send=signal.SIGSTOP))
 

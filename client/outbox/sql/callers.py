@@ -56,6 +56,8 @@ class Caller:
 class _SqlAlchemy(Caller):
     def __init__(self, db: sa.Connection) -> None:
         self._db, self.vendor, self.identity = db, db.dialect.name, db.engine.url
+        if not db.in_transaction():
+            db.begin()  # as the insert would; the application's event may then send BEGIN
         pooled = db.connection
         if isinstance(driver := pooled.driver_connection, sqlite3.Connection):
             _need_transaction(_has_transaction(driver))

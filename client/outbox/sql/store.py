@@ -16,7 +16,7 @@ BATCH_ROWS: Final = 1000
 BATCH_BYTES: Final = 8 << 20
 # Retries and delayed rows take only a part of a batch, so that new rows have room.
 WAKE_ROWS: Final = BATCH_ROWS // 2
-MAX_BACKOFF_S: Final = 30
+MAX_BACKOFF_MS: Final = 30_000
 # From 1,000 values on, MariaDB turns a list into a subquery, which changes the locks.
 _LIST_ROWS: Final = 500
 _TOPICS_PER_POLL: Final = 100
@@ -87,9 +87,9 @@ def settle(db: sa.Connection, sent: Sequence[Row], failed: Sequence[tuple[Row, s
         db.execute(statements.DELETE, names)
     alike = defaultdict[tuple[str, int], list[Row]](list)
     for row, error in failed:
-        alike[error, min(2 ** min(row.attempts, 10), MAX_BACKOFF_S)].append(row)
-    for (error, backoff_s), rows in alike.items():
-        change = {"error": error, "wake_ms": wall_ms() + 1000 * backoff_s}
+        alike[error, min(1000 << min(row.attempts, 10), MAX_BACKOFF_MS)].append(row)
+    for (error, backoff_ms), rows in alike.items():
+        change = {"error": error, "wake_ms": wall_ms() + backoff_ms}
         for names in _named(rows):
             db.execute(statements.POSTPONE, names | change)
 

@@ -67,9 +67,10 @@ class Group(Brokers):
 
 
 @pytest.fixture
-async def group(tmp_path):
+async def group(tmp_path, request):
     """A broker with the topic T, which has one queue."""
-    more = {"auto_create_topic_enable": False, "max_message_size": 65536}
+    max_bytes = getattr(request, "param", 65536)
+    more = {"auto_create_topic_enable": False, "max_message_size": max_bytes}
     async with Group(tmp_path, name_servers=1, **more) as found:
         await found.create_topic("T")
         found.names = f"127.0.0.1:{found.name_servers[0].port}"

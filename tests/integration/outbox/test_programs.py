@@ -48,6 +48,7 @@ def test_a_migration_of_alembic_leaves_no_difference(db):
         assert autogenerate.compare_metadata(context, TABLES) == []
 
 
+@pytest.mark.thorough
 def test_the_package_works_without_sqlalchemy():
     program = """
 import sys
@@ -57,5 +58,7 @@ assert "sqlalchemy" not in sys.modules
 sys.modules["sqlalchemy"] = None
 sync.Outbox()
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=False
+    )
     assert done.stderr.endswith("Install it: pip install 'ledgermq[outbox]'\n")

@@ -25,7 +25,7 @@ def quick(monkeypatch):
     monkeypatch.setattr(pump, "POLL_S", 0.01)
     monkeypatch.setattr(pump, "RETRY_S", 0.05)
     monkeypatch.setattr(store, "BATCH_ROWS", 20)
-    monkeypatch.setattr(store, "MAX_BACKOFF_S", 0)
+    monkeypatch.setattr(store, "MAX_BACKOFF_MS", 150)
 
 
 def send_numbers(db, count, keys, **parts):
@@ -98,13 +98,12 @@ async def test_a_refused_row_holds_only_its_key(db, group, caplog):
     assert await group.bodies("t") == ["other case"]
 
 
+@pytest.mark.parametrize("group", [2000], indirect=True)
 async def test_a_refused_row_in_a_shared_request_holds_only_its_key(sqlite, group):
     send(sqlite, *"x" * 20)
     send(sqlite, "before", key="b")
-    send(sqlite, "refused", key="a")
+    send(sqlite, "x" * 3000, key="a")
     send(sqlite, "after", key="b")
-    sqlite.rows("UPDATE ledgermq_outbox SET properties = CAST(properties || 'p' || char(1)"
-                " || hex(zeroblob(16300)) || char(2) AS BLOB) WHERE id = 22")  # fmt: skip
     async with OutboxSender("shop", sqlite.engine, group.names):
         await until(lambda: sqlite.waiting() == 1)
     assert (await group.bodies())[20:] == ["before", "after"]

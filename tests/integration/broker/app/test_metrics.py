@@ -16,13 +16,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.retention.losses import record_loss
 from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.outbox import metric as outbox_metric
 from ledgermq.client.producer.producer import Producer
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageRequestV2
-from ledgermq.client.outbox import metric as outbox_metric
 from tests.support import free_ports, until
 from tests.support.brokers import ALONE, HOST, Brokers, broker_config
 from tests.support.disks import FaultyDisk
