@@ -110,8 +110,8 @@ class Database:
 
         def run() -> T:
             with self.engine.connect() as db:
-                # Each statement commits itself, so a paused sender holds no lock.
-                result = work(db.execution_options(isolation_level="AUTOCOMMIT"), *args, **kwargs)
+                _use_autocommit(db)
+                result = work(db, *args, **kwargs)
                 db.commit()  # an application's event may have begun a transaction all the same
                 return result
 
@@ -128,6 +128,15 @@ class Database:
             return await in_own_thread(work, TIMEOUT_S)
         async with asyncio.timeout(TIMEOUT_S):
             return await greenlet_spawn(work)
+
+
+def _use_autocommit(db: sa.Connection) -> None:
+    """Let each statement commit itself, so that a paused sender holds no lock."""
+    try:
+        db.execution_options(isolation_level="AUTOCOMMIT")
+    except Exception:
+        db.invalidate()  # here SQLAlchemy does not notice a lost connection
+        raise
 
 
 def _engine_of_url(url: str | sa.URL) -> sa.Engine:
