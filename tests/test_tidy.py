@@ -28,7 +28,8 @@ def shown(path: Path) -> str:
 
 
 def test_packages_are_imported_by_their_full_name() -> None:
-    flat = re.compile(rf"^\s*(from|import) ({'|'.join(PACKAGES)})\b", re.MULTILINE)
+    own = set(PACKAGES) - {"django"}  # the app is named after the library that it imports
+    flat = re.compile(rf"^\s*(from|import) ({'|'.join(own)})\b", re.MULTILINE)
     others = itertools.chain(
         *((ROOT / top).rglob("*.py") for top in ("bench", "tests", "examples"))
     )

@@ -167,7 +167,9 @@ class Pump:
                 f"{describe(error)}. Check that the database runs, and that your migrations have"
                 " created the outbox's tables"
             )
-        self._once.warning("the outbox sender keeps trying: %s", self.problem, key=type(error))
+        self._once.warning(
+            "the outbox sender keeps trying: %s", self.problem, key=type(error).__name__
+        )
 
 
 def _text(error: ClientError) -> str:

@@ -17,6 +17,7 @@ from ledgermq.client.routing.nameservers import NameServer
 from ledgermq.client.sources import ProfilePath
 
 from .row_producer import RowProducer
+from .writer import Proxy
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -31,7 +32,7 @@ class DjangoConnection(Protocol):
         """The outbox knows Django's connections by it."""
 
 
-type DatabaseSource = str | sa.URL | sa.Engine | AsyncEngine | DjangoConnection
+type DatabaseSource = str | sa.URL | sa.Engine | AsyncEngine | DjangoConnection | Proxy
 
 
 class OutboxSender:

@@ -27,6 +27,12 @@ class AsyncTransactional(Protocol):
         """The outbox never calls it."""
 
 
+class Proxy(Protocol):
+    """Django's `connection`, which declares none of the attributes that it forwards."""
+
+    def __getattr__(self, item: str, /) -> Any: ...
+
+
 class Writer:
     """What the two kinds of `Outbox` share: a message becomes a row."""
 
@@ -75,7 +81,7 @@ def _due_ms(delay: Seconds, deliver_at: datetime | int | None, now_ms: int) -> i
     return due_ms
 
 
-def waiting_row(msg_id: str) -> Values:
+def waiting_row(msg_id: object) -> Values:
     """Return the parameters that find a delayed message.
 
     Raises:
@@ -146,4 +152,5 @@ class Outbox(Writer):
         found = await execute(db, statements.FIND_WAITING, waiting_row(msg_id))
         if not found:
             return False
-        return await execute(db, statements.CANCEL, {"number": found[0], "wanted": msg_id}) == [1]
+        deleted = await execute(db, statements.CANCEL, {"number": found[0], "wanted": msg_id})
+        return bool(deleted and deleted[0])

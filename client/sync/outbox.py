@@ -10,7 +10,7 @@ from ledgermq.client.arguments import Seconds
 from ledgermq.client.consumer.handlers.stop_signals import run_until, stop_on_signal
 from ledgermq.client.errors import ClientClosed, WrongType
 from ledgermq.client.outbox import sender
-from ledgermq.client.outbox.writer import Writer, waiting_row
+from ledgermq.client.outbox.writer import Proxy, Writer, waiting_row
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.message import Message
 
@@ -37,7 +37,7 @@ class Outbox(Writer):
 
     def send(
         self,
-        db: Transactional,
+        db: Transactional | Proxy,
         topic: str | Message,
         body: Any = None,
         *,
@@ -60,13 +60,14 @@ class Outbox(Writer):
             self._watch.after_insert(caller)
         return str(row["msg_id"])
 
-    def cancel(self, db: Transactional, msg_id: str) -> bool:
+    def cancel(self, db: Transactional | Proxy, msg_id: str) -> bool:
         """Remove a delayed message in the transaction of `db`; see `ledgermq.Outbox.cancel`."""
         execute, statements = self._callers.blocking_caller(db).execute, self._statements
         found = execute(statements.FIND_WAITING, waiting_row(msg_id))
         if not found:
             return False
-        return execute(statements.CANCEL, {"number": found[0], "wanted": msg_id}) == [1]
+        deleted = execute(statements.CANCEL, {"number": found[0], "wanted": msg_id})
+        return bool(deleted and deleted[0])
 
 
 class OutboxSender(BlockingClient[sender.OutboxSender]):

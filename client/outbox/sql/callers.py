@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import closing
 from functools import cache, partial
-from typing import Any
+from typing import Any, cast
 
 import sqlalchemy as sa
 from sqlalchemy.dialects.mysql.base import MySQLDialect
@@ -202,16 +202,14 @@ async def execute_async(
         raise WrongType("a blocking connection", "Use ledgermq.sync.Outbox")
     if hasattr(db, "session_factory"):
         db = db()
-    result: Result
     if hasattr(db, "run_sync"):
-        result = await db.run_sync(run)
-        return result
+        return cast(Result, await db.run_sync(run))
     if not _is_psycopg(db):
         raise _wrong_type(db, "SQLAlchemy or psycopg")
     caller = _Psycopg(db)
     async with caller.cursor("AsyncCursor") as cursor:
         await cursor.execute(*caller.compile(statement, values))
-        result = await cursor.fetchone() if statement.is_select else [cursor.rowcount]
+        result: Result = await cursor.fetchone() if statement.is_select else [cursor.rowcount]
     if then:
         then(caller)
     return result
