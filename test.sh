@@ -14,7 +14,9 @@ FEW_EXAMPLES=--hypothesis-profile=quick
 DRILL=tests/chaos/test_drill.py::test_killed_leader
 # The files with the smoke mark; the others take long to import.
 SMOKE="tests/interop/test_java_failover.py tests/interop/test_proxy.py tests/drill/test_dashboard.py
-  tests/drill/test_raft_page.py tests/drill/test_raft_outages.py tests/integration/outbox"
+  tests/drill/test_raft_page.py tests/drill/test_raft_outages.py
+  tests/integration/outbox/test_programs.py tests/integration/outbox/test_sender.py
+  tests/integration/outbox/test_writer.py"
 # The quick tests would import the tests with processes, only to leave them out.
 WITHOUT_PROCESSES="--ignore tests/chaos --ignore tests/drill --ignore tests/interop"
 

@@ -6,6 +6,7 @@ has the names of all programs, and of the orders that were saved.
 
 import asyncio
 import json
+import logging
 import sqlite3
 import sys
 from contextlib import closing, contextmanager, suppress
@@ -19,6 +20,7 @@ from django.db import IntegrityError, connection, models, transaction
 from sqlalchemy import orm
 
 from ledgermq import InvalidArgument, Outbox, OutboxSender, sync, testing
+from ledgermq.client.outbox.sql import watch
 
 URL = sa.make_url(sys.argv[1])
 VENDOR = URL.get_backend_name().replace("mariadb", "mysql")
@@ -195,12 +197,18 @@ def dropped_autocommit(name):
 def run(prefix):
     names = [name for name in [*globals()] if name.startswith(("saved_", "dropped_"))]
     for name in names:
+        if prefix == "1" and name.startswith("saved_"):
+            watch.wait_for_looks()
+            watch._next_ms.clear()
         if asyncio.iscoroutine(result := globals()[name](f"{prefix} {name}")):
             asyncio.run(result)
     return [f"{prefix} {name}" for name in names]
 
 
 def main():
+    # Each kind of connection looks for a sender, and a failure of that is an output.
+    watch.log.setLevel(logging.INFO)
+    watch.log.addHandler(logging.StreamHandler())
     for target in (), ("ledgermq", "zero"), ():
         call_command("migrate", *target, verbosity=0)
     call_command("makemigrations", "--check", verbosity=0)

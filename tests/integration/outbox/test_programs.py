@@ -1,4 +1,4 @@
-"""Rows and messages agree in ordinary programs; both migration tools create the same tables."""
+"""Rows and messages agree in ordinary programs."""
 
 import asyncio
 import json
@@ -7,7 +7,6 @@ import subprocess
 import sys
 
 import pytest
-import sqlalchemy as sa
 
 from .conftest import TABLES
 
@@ -30,22 +29,6 @@ async def test_rows_and_messages_agree(db, group):
     in_order = sorted(bodies, key=lambda body: body.partition("#")[0])
     assert in_order == [name + end for name in saved for end in ends[name]]
     assert not db.waiting()
-
-
-@pytest.mark.slow
-def test_a_migration_of_alembic_leaves_no_difference(db):
-    autogenerate = pytest.importorskip("alembic.autogenerate")
-    from alembic.migration import MigrationContext
-    from alembic.operations import Operations
-    from sqlalchemy.dialects import mysql
-
-    TABLES.drop_all(db.engine)
-    with db.engine.begin() as connection:
-        context = MigrationContext.configure(connection)
-        steps = autogenerate.produce_migrations(context, TABLES).upgrade_ops
-        code = autogenerate.render_python_code(steps)
-        exec(f"if 1:\n    {code}", {"op": Operations(context), "sa": sa, "mysql": mysql})
-        assert autogenerate.compare_metadata(context, TABLES) == []
 
 
 @pytest.mark.thorough

@@ -8,7 +8,7 @@ import pytest
 import sqlalchemy as sa
 from prometheus_client import REGISTRY
 
-from ledgermq import Admin, InvalidArgument, OutboxSender, sync, testing
+from ledgermq import Admin, InvalidArgument, OutboxSender, Producer, sync, testing
 from ledgermq.client.outbox import metric, pump
 from ledgermq.client.outbox.row_producer import QueuesChanged, RowProducer
 from ledgermq.client.outbox.sql import store
@@ -43,15 +43,17 @@ def assert_in_order(bodies, count, keys):
     assert found == {key: [*range(key, count, keys)] for key in range(keys)}
 
 
-async def test_shared_requests_use_the_queues_of_a_producer(db, group):
+@pytest.mark.parametrize("message_groups", [[], ["T"]], ids=["keys", "message groups"])
+async def test_shared_requests_use_the_queues_of_a_producer(db, group, message_groups):
     await group.create_topic("T", 4)
     send_numbers(db, 100, 7)
-    assert await testing.drain_outbox(OutboxSender("shop", db.url, group.names)) == 100
+    sender = OutboxSender("shop", db.url, group.names, message_group_topics=message_groups)
+    assert await testing.drain_outbox(sender) == 100
     messages = await group.messages(queues=4)
     assert_in_order([m.body for m in messages], 100, 7)
-    async with RowProducer("p", group.names) as producer:
-        route = await producer.route("T")
-    assert all(m.queue_id == route.queue_of(m.key).queue_id for m in messages)
+    async with Producer("p", group.names, message_group_topics=message_groups) as producer:
+        sent = {key: await producer.send("T", "x", key=key) for key in "0123456"}
+    assert all(m.queue_id == sent[m.key].queue.queue_id for m in messages)
 
 
 async def test_priorities_and_delay_levels_are_not_lost_in_a_shared_request(sqlite, group):
@@ -192,3 +194,14 @@ async def test_a_database_in_memory_can_only_be_drained(group):
         await OutboxSender("shop", engine, group.names).start()
     assert await testing.drain_outbox(OutboxSender("shop", engine, group.names)) == 1
     engine.dispose()
+
+
+async def test_a_blocking_sender_runs_until_another_thread_closes_it(sqlite, group):
+    sender = sync.OutboxSender("shop", sqlite.url.replace(":", "+aiosqlite:", 1), group.names)
+    running = asyncio.create_task(asyncio.to_thread(sender.run))
+    send(sqlite, "x")
+    await until(group.bodies)
+    await asyncio.to_thread(testing.drain_outbox, sender)
+    await asyncio.to_thread(sender.close)
+    await running
+    assert not sqlite.waiting()
