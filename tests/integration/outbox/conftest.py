@@ -12,17 +12,18 @@ from tests.support.brokers import Brokers, pull_all
 from tests.support.databases import database
 
 _SERVER = pytest.mark.slow, pytest.mark.timeout(600)
-DATABASES = [
-    "sqlite",
+_SERVERS = [
     pytest.param("postgresql", marks=[*_SERVER, pytest.mark.postgres, pytest.mark.smoke]),
     pytest.param("mariadb", marks=_SERVER),
     pytest.param("mysql", marks=_SERVER),
 ]
+# For tests with several open transactions, which SQLite does not allow.
+on_servers = pytest.mark.parametrize("server", _SERVERS, indirect=True)
 TABLES = sa.MetaData()
 outbox_tables(TABLES)
 
 
-@pytest.fixture(scope="session", params=DATABASES)
+@pytest.fixture(scope="session", params=[*_SERVERS, "sqlite"])
 def server(request):
     with database(request.param) as found:
         yield found

@@ -17,7 +17,7 @@ from tests.integration.broker.layout.pair import pair
 from tests.support import until
 from tests.support.ports import reserve_port
 
-from .conftest import TABLES, committed, send
+from .conftest import TABLES, committed, on_servers, send
 
 
 @pytest.fixture(autouse=True)
@@ -128,17 +128,17 @@ async def test_the_next_sender_stores_no_copy_of_undeleted_rows(db, group, monke
     assert_in_order(await group.bodies(), 40, 3)
 
 
+@on_servers
 async def test_open_transactions_delay_no_other_row(db, group):
-    if db.kind == "sqlite":
-        pytest.skip("it has one writer at a time")
     [delayed] = send(db, "not cancelled", delay=0.001)
-    async with OutboxSender("shop", db.engine, group.names) as sender:
-        with db.engine.connect() as cancelling, db.engine.connect() as slow:
-            assert sync.Outbox().cancel(cancelling, delayed)
-            sync.Outbox().send(slow, "T", "slow")
-            send(db, *"x" * 50)
-            await until(lambda: db.waiting() == 1, 20, "the committed rows")
-            slow.commit()
+    with db.engine.connect() as cancelling, db.engine.connect() as slow:
+        assert sync.Outbox().cancel(cancelling, delayed)
+        sync.Outbox().send(slow, "T", "slow")
+        send(db, *"x" * 50)
+        sender = await OutboxSender("shop", db.engine, group.names).start()
+        await until(lambda: db.waiting() == 1, 20, "the committed rows")
+        slow.commit()
+    async with sender:
         await testing.drain_outbox(sender)
     assert sorted((await group.bodies())[50:]) == ["not cancelled", "slow"]
 

@@ -26,7 +26,7 @@ from ledgermq.client.outbox import metric
 from ledgermq.client.outbox.sql import store, watch
 from ledgermq.otel import OpenTelemetry
 
-from .conftest import committed, send
+from .conftest import committed, on_servers, send
 
 WARNING = "no outbox sender has worked"
 
@@ -141,9 +141,8 @@ def test_the_look_is_rare_and_cannot_fail_the_transaction(db):
     assert (seen.count("SELECT"), db.waiting()) == (1, 4)
 
 
+@on_servers
 def test_the_look_does_not_wait_for_a_lock(db):
-    if db.kind == "sqlite":
-        pytest.skip("its only lock is that of the caller")
     lock = "LOCK TABLE ledgermq_outbox_lease" + " WRITE" * (db.kind != "postgresql")
     with db.engine.connect() as other:
         other.exec_driver_sql(lock)

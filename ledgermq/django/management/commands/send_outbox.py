@@ -42,4 +42,5 @@ class Command(BaseCommand):
                     f"Cannot serve metrics: {e}. Give another --metrics-port."
                 ) from e
         self.stdout.write("Sending the outbox's messages. Stop with Ctrl-C.")
+        self.stdout.flush()
         sender.serve()
