@@ -5,13 +5,17 @@ three brokers. The idle latency is the time from a commit to a consumer.
 """
 
 import argparse
+import os
 import statistics
 import time
+from functools import cache
 from itertools import batched
+from typing import Any
 
 import sqlalchemy as sa
 
 from ledgermq import outbox_tables, sync, testing
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.outbox.sql import statements
 from tests.support.databases import KINDS, Database, database
 
@@ -24,10 +28,16 @@ def fill(db: Database, rows: int, keys: int) -> None:
     """Insert the rows that `send` would, but faster."""
     outbox = sync.Outbox()
 
-    def row(number: int) -> dict[str, object]:
+    @cache
+    def of_key(key: int) -> dict[str, Any]:
         parts = {"tag": None, "keys": None, "properties": None, "delay_level": 0}
-        with outbox._new_row("T", BODY, 0, None, None, key=f"k{number % keys}", **parts) as values:
+        with outbox._new_row("T", BODY, 0, None, None, key=f"k{key}", **parts) as values:
             return values
+
+    def row(number: int) -> dict[str, Any]:
+        first, msg_id = of_key(number % keys), os.urandom(16).hex().upper()
+        properties = first["properties"].replace(first["msg_id"].encode(), msg_id.encode())
+        return first | {"msg_id": msg_id, "properties": properties, "due_ms": wall_ms()}
 
     for numbers in batched(range(rows), 10_000, strict=False):
         with db.engine.begin() as connection:

@@ -83,9 +83,13 @@ class Pump:
 
     async def is_drained(self) -> bool:
         """Return whether no row is due, and `sent` is complete."""
+        if not self._is_idle():
+            return False
         due_ms = (await self._database.call(store.read_state)).due_ms
-        is_idle = all(task.done() for task in self._topics.values())
-        return is_idle and (due_ms is None or due_ms > wall_ms())
+        return self._is_idle() and (due_ms is None or due_ms > wall_ms())
+
+    def _is_idle(self) -> bool:
+        return all(task.done() for task in self._topics.values())
 
     async def _poll(self) -> float:
         """Start a task for each topic that needs one; return the time until the next poll."""

@@ -13,8 +13,8 @@ from .schema import LEASE, MYSQL, ROWS
 INLINE_BYTES = 8192
 
 _ROW, _LEASE, _HOLDER = ROWS.c, LEASE.c, ROWS.alias("holder").c
-_ZERO = sa.literal_column("0", sa.Integer)
-_THE_LEASE = _LEASE.id == sa.literal_column("1")
+_ZERO, _ONE = sa.literal_column("0", sa.Integer), sa.literal_column("1", sa.Integer)
+_THE_LEASE = _LEASE.id == _ONE
 
 
 def _given(name: str) -> sa.BindParameter[Any]:
@@ -66,7 +66,7 @@ NEXT_TOPIC = (
     sa.select(_ROW.topic, _ROW.wake_ms)
     .where(_ROW.topic > _given("after"))
     .order_by(_ROW.topic, _ROW.wake_ms)
-    .limit(sa.literal_column("1"))
+    .limit(_ONE)
 )
 # It skips a row that an open transaction has cancelled.
 OVERDUE = (
@@ -79,16 +79,20 @@ OVERDUE = (
 WAKE = (
     _by_primary_key(ROWS.update()).where(_IS_LISTED, _IS_OVERDUE).values(wake_ms=0, held_lane=None)
 )
-# Unlike NOT EXISTS, this subquery cannot become a join that reads the whole table.
-_holder = sa.select(_HOLDER.id).where(_HOLDER.held_lane == _ROW.lane).limit(sa.literal_column("1"))
+# NOT EXISTS could become a join that reads the whole table. With IS NULL, PostgreSQL would expect
+# few matches, and spend a second on compiling each query.
+_holder = sa.select(_ZERO).where(_HOLDER.held_lane == _ROW.lane).limit(_ONE).scalar_subquery()
+_IS_FREE = sa.func.coalesce(_holder, _ONE) != _ZERO
+# As a range, the condition keeps the database from scanning all topics by the primary key.
+_IS_AWAKE = _ROW.wake_ms <= _ZERO
 READY = (
     sa.select(
         *(_ROW.id, _ROW.msg_id, _ROW.queue, _ROW.lane, _ROW.attempts, _ROW.flag, _ROW.size),
         _ROW.properties,
         sa.case((_ROW.size <= INLINE_BYTES, _ROW.body)),
     )
-    .where(_IN_TOPIC, _ROW.wake_ms == _ZERO, _holder.scalar_subquery().is_(None))
-    .order_by(_ROW.id)
+    .where(_IN_TOPIC, _IS_AWAKE, _IS_FREE)
+    .order_by(_ROW.wake_ms, _ROW.id)
     .limit(sa.bindparam("count", type_=sa.Integer, literal_execute=True))
 )
 BODIES = sa.select(_ROW.msg_id, _ROW.body).where(_IS_NAMED)

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 from collections import defaultdict
 
 import pytest
@@ -11,10 +12,11 @@ from prometheus_client import REGISTRY
 from ledgermq import Admin, InvalidArgument, OutboxSender, Producer, sync, testing
 from ledgermq.client.outbox import metric, pump
 from ledgermq.client.outbox.row_producer import QueuesChanged, RowProducer
-from ledgermq.client.outbox.sql import store
+from ledgermq.client.outbox.sql import statements, store
 from ledgermq.client.outgoing import prepare_plain
 from tests.integration.broker.layout.pair import pair
 from tests.support import until
+from tests.support.databases import database
 from tests.support.ports import reserve_port
 
 from .conftest import TABLES, committed, on_servers, send
@@ -205,3 +207,21 @@ async def test_a_blocking_sender_runs_until_another_thread_closes_it(sqlite, gro
     await asyncio.to_thread(sender.close)
     await running
     assert not sqlite.waiting()
+
+
+@pytest.mark.slow
+@pytest.mark.postgres
+def test_postgresql_reads_a_large_table_by_its_index_without_compiling():
+    query = statements.READY.params(name="T", count=1000)
+    with database("postgresql") as db:
+        TABLES.create_all(db.engine)
+        db.rows(
+            "INSERT INTO ledgermq_outbox SELECT n, '', 'T', NULL, n, NULL, n, 0, 0, NULL, 0, 0,"
+            " '', '' FROM generate_series(1, 200000) n"
+        )
+        for step in "SELECT 1", "ANALYZE":
+            db.rows(step)
+            sql = query.compile(db.engine, compile_kwargs={"literal_binds": True})
+            plan = str(db.rows(f"EXPLAIN {sql}"))
+            assert "Index Scan using ledgermq_outbox_next" in plan
+            assert not re.search("JIT|Sort|Seq Scan", plan)
