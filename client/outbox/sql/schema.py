@@ -61,9 +61,9 @@ ROWS, LEASE = add_tables(sa.MetaData())
 def definition(vendor: str, *, drop: bool) -> list[str]:
     """Return the statements that create or drop the tables in a kind of database."""
     found: list[str] = []
+    dialect = sa.make_url(f"{vendor}://").get_dialect()()
     engine = sa.create_mock_engine(
-        f"{vendor}://",
-        lambda ddl, *_: found.append(str(ddl.compile(dialect=engine.dialect)).strip()),
+        f"{vendor}://", lambda ddl, *_: found.append(str(ddl.compile(dialect=dialect)).strip())
     )
     (ROWS.metadata.drop_all if drop else ROWS.metadata.create_all)(engine, checkfirst=False)
     return found

@@ -46,7 +46,7 @@ def take_lease(db: sa.Connection, owner: str, length_ms: int, longest_ms: int) -
 
 def find_topics(db: sa.Connection, after: str) -> tuple[list[str], str]:
     """Return topics that may have rows to send, and the `after` of the next call."""
-    found = []
+    found: list[str] = []
     for _ in range(_TOPICS_PER_POLL):
         first = db.execute(statements.NEXT_TOPIC, {"after": after}).first()
         if first is None:
