@@ -79,10 +79,9 @@ OVERDUE = (
 WAKE = (
     _by_primary_key(ROWS.update()).where(_IS_LISTED, _IS_OVERDUE).values(wake_ms=0, held_lane=None)
 )
-# NOT EXISTS could become a join that reads the whole table. With IS NULL, PostgreSQL would expect
-# few matches, and spend a second on compiling each query.
-_holder = sa.select(_ZERO).where(_HOLDER.held_lane == _ROW.lane).limit(_ONE).scalar_subquery()
-_IS_FREE = sa.func.coalesce(_holder, _ONE) != _ZERO
+# NOT EXISTS could become a join that reads the whole table.
+_holder = sa.select(_ONE).where(_HOLDER.held_lane == _ROW.lane).limit(_ONE)
+_IS_FREE = _holder.scalar_subquery().is_(None)
 # As a range, the condition keeps the database from scanning all topics by the primary key.
 _IS_AWAKE = _ROW.wake_ms <= _ZERO
 READY = (
@@ -94,6 +93,11 @@ READY = (
     .where(_IN_TOPIC, _IS_AWAKE, _IS_FREE)
     .order_by(_ROW.wake_ms, _ROW.id)
     .limit(sa.bindparam("count", type_=sa.Integer, literal_execute=True))
+)
+# PostgreSQL has no hints, and its statistics lag behind a backlog. It would sort the whole backlog
+# for each batch, or spend a second on compiling the query.
+USE_INDEXES = sa.select(
+    *(sa.func.set_config(name, "off", True) for name in ("enable_sort", "enable_seqscan", "jit"))
 )
 BODIES = sa.select(_ROW.msg_id, _ROW.body).where(_IS_NAMED)
 DELETE = _by_primary_key(ROWS.delete()).where(_IS_NAMED)

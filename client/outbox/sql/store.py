@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from itertools import batched, starmap
 from typing import Final
 
@@ -62,7 +63,8 @@ def read_batch(db: sa.Connection, topic: str) -> tuple[list[Row], bool]:
     wanted = {"name": topic, "now_ms": wall_ms()}
     if overdue := db.scalars(statements.OVERDUE, wanted | {"count": WAKE_ROWS}).all():
         db.execute(statements.WAKE, {"ids": overdue, "now_ms": wanted["now_ms"]})
-    ready = db.execute(statements.READY, {"name": topic, "count": BATCH_ROWS}).all()
+    with _by_indexes(db):
+        ready = db.execute(statements.READY, {"name": topic, "count": BATCH_ROWS}).all()
     rows, size = [], 0
     for row in starmap(Row, ready):
         rows.append(row)
@@ -70,6 +72,22 @@ def read_batch(db: sa.Connection, topic: str) -> tuple[list[Row], bool]:
             break
     has_more = len(overdue) == WAKE_ROWS or len(ready) == BATCH_ROWS or len(rows) < len(ready)
     return _with_bodies(db, rows), has_more
+
+
+@contextmanager
+def _by_indexes(db: sa.Connection) -> Iterator[None]:
+    """Set PostgreSQL's planner for one transaction, because others may share the session."""
+    if db.dialect.name != "postgresql":
+        yield
+        return
+    db.exec_driver_sql("BEGIN")
+    try:
+        db.execute(statements.USE_INDEXES)
+        yield
+        db.exec_driver_sql("COMMIT")
+    except BaseException:
+        db.invalidate()  # the pool does not know this transaction
+        raise
 
 
 def _with_bodies(db: sa.Connection, rows: list[Row]) -> list[Row]:

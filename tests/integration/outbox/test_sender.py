@@ -222,6 +222,9 @@ def test_postgresql_reads_a_large_table_by_its_index_without_compiling():
         for step in "SELECT 1", "ANALYZE":
             db.rows(step)
             sql = query.compile(db.engine, compile_kwargs={"literal_binds": True})
-            plan = str(db.rows(f"EXPLAIN {sql}"))
+            with db.engine.connect() as connection:
+                connection.execution_options(isolation_level="AUTOCOMMIT")
+                with store._by_indexes(connection):
+                    plan = str(connection.exec_driver_sql(f"EXPLAIN {sql}").all())
             assert "Index Scan using ledgermq_outbox_next" in plan
             assert not re.search("JIT|Sort|Seq Scan", plan)
