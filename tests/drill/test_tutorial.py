@@ -23,6 +23,7 @@ from tests.chaos import shop
 from tests.drill.fast_try import ROOT
 from tests.drill.web_apps import http, python
 from tests.support import free_ports, wait_until
+from tests.support.group_address import accepts
 from tests.support.postgres import pgbouncer, postgres
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres, pytest.mark.timeout(600)]
@@ -114,7 +115,9 @@ def test_each_committed_order_is_handled_once(database, monkeypatch, capfd):
 
     def start_worker(metrics_port):
         words = command("python manage.py reserve_stock")[1:-1]
-        return stack.enter_context(python(*words, metrics_port))
+        worker = stack.enter_context(python(*words, metrics_port))
+        wait_until(lambda: accepts("127.0.0.1", metrics_port), 60, "the worker's start")
+        return worker
 
     port, sender_port, *metrics_ports = free_ports(4)
     with testing.cluster() as cluster, ExitStack() as stack:
