@@ -19,7 +19,7 @@ MAX_INT32, MAX_INT64 = 2**31 - 1, 2**63 - 1
 # 31 years, which stand for any longer time.
 _LONGEST_S = 1e9
 # The end of the year 9999. Microseconds and nanoseconds since 1970 are beyond it.
-_LAST_MS = 253_402_400_000_000
+LAST_MS = 253_402_400_000_000
 # As seconds since 1970 these are 2001 to 5138, as milliseconds some days of 1970.
 _SECONDS_NOT_MS = range(10**9, 10**11)
 
@@ -120,11 +120,11 @@ def checked_ms(name: str, time: Any, rounded: Callable[[float], int] = int) -> i
     """
     if isinstance(time, datetime):  # `timestamp` fails for `datetime.min` and `datetime.max`
         if not 1969 <= time.year < 9999:
-            return 0 if time.year < 1969 else _LAST_MS
+            return 0 if time.year < 1969 else LAST_MS
         return max(rounded(time.timestamp() * 1000), 0)
     next_step = "Give a datetime, or milliseconds since 1970"
     number = _number(name, time, next_step)
-    if not 0 <= number <= _LAST_MS:
+    if not 0 <= number <= LAST_MS:
         raise InvalidArgument(f"{name}={number:.15g}", next_step)
     if int(number) in _SECONDS_NOT_MS:
         warnings.warn(

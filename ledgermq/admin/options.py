@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from ledgermq.client.admin.session import Session, present_leaders
+from ledgermq.client.arguments import LAST_MS
 from ledgermq.client.errors import AdminError
 
 from .duration import Duration
@@ -90,10 +91,6 @@ async def chosen_brokers(
     return {addr: b.leader or "" for b in brokers for _, addr in sorted(b.broker_addrs.items())}
 
 
-# The highest time that a request can hold.
-_LAST_MS = (1 << 63) - 1
-
-
 def timestamp(text: str | None) -> int | None:
     """Parse ms since 1970, or yyyy-MM-dd#HH:mm:ss:SSS in local time, to ms since 1970.
 
@@ -101,7 +98,7 @@ def timestamp(text: str | None) -> int | None:
         AdminError: the text has neither format.
     """
     if text is None or re.fullmatch("[0-9]{1,19}", text.strip()):
-        return min(int(text), _LAST_MS) if text else None
+        return min(int(text), LAST_MS) if text else None
     try:
         moment = datetime.datetime.strptime(text.strip(), "%Y-%m-%d#%H:%M:%S:%f").astimezone()
     except (ValueError, OverflowError) as e:

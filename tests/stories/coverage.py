@@ -24,4 +24,9 @@ VERBS = {
     " Admin.update_user Admin.delete_user Admin.users Admin.set_rules Admin.delete_rules"
     " Admin.rules",
 }
-REASONS: dict[str, str] = {}
+REASONS: dict[str, str] = {
+    "stories have no disk that fills, and the last release lacks them; the group simulation sends"
+    " their requests": "Admin.leave_topic Admin.mark_topic_read",
+    "stories have no database; the outbox has a checker of its own": "OutboxSender.run"
+    " OutboxSender.serve",
+}

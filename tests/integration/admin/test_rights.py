@@ -219,6 +219,7 @@ TASKS = {
     "create or change a consumer group": change_group,
     "delete a consumer group": lambda t: t.admin.delete_group(t.group),
     "reset offsets": lambda t: t.admin.reset(t.group, t.topic, "earliest"),
+    "let a topic wait for no first consumer group": lambda t: t.admin.mark_topic_read(t.topic),
     "list the messages of a fenced store": fenced_messages,
     "resend the messages of a fenced store": lambda t: fenced_messages(t, "--resend"),
     "list consumer groups": lambda t: t.admin.groups(),

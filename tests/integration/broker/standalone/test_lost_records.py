@@ -63,9 +63,12 @@ def flip(master: StandaloneBroker, pos: int, size: int = 1) -> None:
 
 async def damage(master: StandaloneBroker, offset: int, at: int = 90, topic: str = "T") -> None:
     """Change a byte in the newest copy of a message."""
-    if units := master.app.reader.queue(topic, 0).read(offset, 1):
+    # A queue loses its first units a moment after the log.
+    units = master.app.reader.queue(topic, 0).read(offset, 1)
+    if units and units[0].physical_offset >= master.app.engine.begin_pos:
         pos, size, _ = units[0]
     else:
+        await until(lambda: master.app.reader.queue(topic, 0).min_offset > offset)
         piece = next(master.master.parcels.carried((topic, 0), offset))
         table, n = await master.master.parcels.catalog.table(piece), offset - piece.run.first
         pos, size = piece.pos + table.starts[n], table.units[n].size

@@ -19,7 +19,7 @@ ALL, NOTHING = Accepts(), Accepts(opened=False, young=False, subscribed=False)
         pytest.param("young", OPENED, ALL, Moment(5, True), id="opened precedes young"),
         pytest.param("young", OPENED, Accepts(opened=False), 0, id="opened is declined"),
         pytest.param("young", SUBSCRIBED, ALL, 0, id="young precedes subscribed"),
-        pytest.param("young trimmed", {}, ALL, None, id="a trimmed queue is not young"),
+        pytest.param("young trimmed", {}, ALL, 0, id="a young queue may have lost its message 0"),
         pytest.param("young", SUBSCRIBED, Accepts(young=False), Moment(5), id="young is declined"),
         pytest.param("", SUBSCRIBED, Accepts(subscribed=False), None, id="subscribed is declined"),
         pytest.param("", SUBSCRIBED | {DISK_START_IDS[0]: 9}, ALL, 9, id="behind the archive"),

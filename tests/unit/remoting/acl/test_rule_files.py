@@ -52,7 +52,7 @@ def test_the_folder_acl_has_more_accounts(tmp_path: Path) -> None:
         ("accounts: text", "accounts: each account begins with"),
         ("globalWhiteRemoteAddresses: [office]", "'office' is no address"),
         (SECOND + "  topicPerm: [Orders=PUB]", "second1: topicPerm is no line of an account"),
-        (RULES.replace("=SUB", "=ALL"), "account 'orders-app': 'ALL'"),
+        (RULES.replace("=SUB", "=READ"), "account 'orders-app': 'READ'"),
         ("", "no account and no white address"),
     ],
 )
