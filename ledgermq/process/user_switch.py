@@ -82,7 +82,7 @@ def _enable_reading(*, drops_others: bool) -> None:
     # By default, root in a container has only the wider capability, which also allows writing.
     sets[0] = sets[1] & _DAC_READ_SEARCH or sets[1] & _DAC_OVERRIDE
     if drops_others:
-        sets[1:] = sets[0], 0, 0, 0, 0
+        sets[1:] = [sets[0], 0, 0, 0, 0]
     _call("capset", header, sets)
 
 
