@@ -66,7 +66,7 @@ class ArchiveKeys:
 
     tiered_store_file_path: Path | None = key(
         "tieredStoreFilePath", path_of, None,
-        "Folder of a group's archive; all nodes mount the same one", apply=Apply.PATH,
+        "Folder of a group's archive; all nodes mount the same one", apply=Apply.SHARED_FOLDER,
     )  # fmt: skip
     object_store_bucket: str = key(
         "objectStoreBucket", bucket, "",
@@ -87,7 +87,7 @@ class ArchiveKeys:
     object_store_key_file: Path | None = key(
         "objectStoreKeyFile", path_of, None,
         "File with the keys of the bucket, in two lines: `accessKey: …` and `secretKey: …`",
-        ours=True, apply=Apply.PATH,
+        ours=True, apply=Apply.COPIED_FILE,
     )  # fmt: skip
     object_store_use_cloud_role: bool = key(
         "objectStoreUseCloudRole", v.boolean, False,

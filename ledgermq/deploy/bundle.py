@@ -1,6 +1,7 @@
 """A bundle: a tar file with the files of one machine's /etc/ledgermq.
 
-Its server.pem is empty if the machine is to keep its certificate.
+Its server.pem is empty if the machine is to keep its certificate. A machine that is only in further
+broker groups has the file of one of them as broker.conf, and its other two files are empty.
 """
 
 import io

@@ -6,7 +6,7 @@ from typing import Final
 
 from ledgermq.base.net.addresses import join_address
 
-from .plan import CLUSTER, GROUP, Machine, Plan
+from .plan import BROKER_PORT, CLUSTER, GROUP, Group, Machine, Plan
 
 # The units name these folders too.
 ETC: Final = Path("/etc/ledgermq")
@@ -16,6 +16,10 @@ CA_FILE: Final = "ca.pem"
 # It has the certificate and its key, so a server never reloads half of a pair.
 SERVER_FILE: Final = "server.pem"
 NAMESRV_CONF, BROKER_CONF, PROXY_CONF = "namesrv.conf", "broker.conf", "proxy.conf"
+DASHBOARD_CONF: Final = "dashboard.conf"
+STORE_KEY: Final = "storePathRootDir"
+# The suffix of a file that `apply` has copied from the folder. Its name changes with its content.
+COPY: Final = ".copy"
 OPERATOR: Final = "operator"
 PROFILE_FILE: Final = f"{OPERATOR}.profile"
 SCRAPE_FILE: Final = "prometheus.yml"
@@ -35,7 +39,7 @@ def kind_of(name: str) -> str:
 
 
 def confs(plan: Plan, machine: Machine) -> dict[str, str]:
-    """Return the texts by the names of their files."""
+    """Return the texts of all servers of a machine, by the names of their files."""
     inner = _json(accessKey="servers", secretKey=plan.inner_password)
     secured = [
         f"innerClientAuthenticationCredentials={inner}",
@@ -51,42 +55,57 @@ def confs(plan: Plan, machine: Machine) -> dict[str, str]:
     ports = {name: f"metricsPromExporterPort={port}" for name, port in _METRICS_PORTS.items()}
     users = ["authenticationEnabled=true", "authorizationEnabled=true"]
     name_servers = f"namesrvAddr={plan.name_servers}"
-    peers = [each.peer for each in plan.machines] + [machine.replaces] * bool(machine.replaces)
-    broker = [
+    user = f"initAuthenticationUser={_json(username=OPERATOR, password=plan.operator_password)}"
+    files = {
+        group.conf: [*_broker(plan, group, machine.host), *users, user]
+        for group in plan.groups_at(machine.host)
+    }
+    if BROKER_CONF in files:
+        proxy = [name_servers, f"rocketMQClusterName={CLUSTER}", ports[PROXY_CONF], *users]
+        files = {NAMESRV_CONF: [ports[NAMESRV_CONF]], **files, PROXY_CONF: proxy}
+    texts = {name: "".join(f"{x}\n" for x in (*lines, *secured)) for name, lines in files.items()}
+    return texts | ({DASHBOARD_CONF: ""} if machine.host == plan.layout.dashboard else {})
+
+
+def home_of(name: str) -> Path:
+    """Return the folder of the server that has this file."""
+    return STATE / Path(name).stem
+
+
+def store_of(name: str, data_dir: str) -> Path:
+    """Return the place for the store of a new broker with this file."""
+    return Path(data_dir, Path(name).stem) if data_dir else home_of(name) / "store"
+
+
+def _broker(plan: Plan, group: Group, host: str) -> list[str]:
+    machine = group.machines[group.hosts.index(host)]
+    peers = [*map(group.peer, group.machines), *filter(None, [machine.replaces])]
+    if group.name == GROUP:
+        command = plan.floating_ip and f"{ADDRESS_COMMAND} {plan.floating_ip}"
+        own = plan.file_sizes | dict(zip(ADDRESS_KEYS, (plan.group_address, command), strict=True))
+    else:
+        own = {"listenPort": str(group.port(BROKER_PORT))}
+    return [
         f"brokerClusterName={CLUSTER}",
-        f"brokerName={GROUP}",
-        f"brokerIP1={machine.host}",
-        name_servers,
-        f"storePathRootDir={STATE}/broker/store",
+        f"brokerName={group.name}",
+        f"brokerIP1={host}",
+        f"namesrvAddr={plan.name_servers}",
+        f"{STORE_KEY}={store_of(group.conf, plan.layout.data_dir(host))}",
         "enableDLegerCommitLog=true",
-        f"dLegerGroup={GROUP}",
+        f"dLegerGroup={group.name}",
         f"dLegerPeers={';'.join(sorted(set(peers)))}",
         f"dLegerSelfId={machine.node}",
-        *(f"{key}={value}" for key, value in plan.file_sizes.items()),
-        *([f"groupAddress={plan.group_address}"] if plan.group_address else []),
-        *(
-            [f"groupAddressCommand={ADDRESS_COMMAND} {plan.floating_ip}"]
-            if plan.floating_ip
-            else []
-        ),
+        *(f"{key}={value}" for key, value in own.items() if value),
         "metricsExporterType=PROM",
-        ports[BROKER_CONF],
-        *users,
-        f"initAuthenticationUser={_json(username=OPERATOR, password=plan.operator_password)}",
+        f"metricsPromExporterPort={group.port(_METRICS_PORTS[BROKER_CONF])}",
     ]
-    files = {
-        NAMESRV_CONF: [ports[NAMESRV_CONF]],
-        BROKER_CONF: broker,
-        PROXY_CONF: [
-            name_servers, f"rocketMQClusterName={CLUSTER}", ports[PROXY_CONF], *users,
-        ],
-    }  # fmt: skip
-    return {name: "".join(f"{x}\n" for x in (*lines, *secured)) for name, lines in files.items()}
 
 
 def scrape_configuration(plan: Plan) -> str:
     """Return Prometheus's job, with the name that its alerts and Grafana's dashboard expect."""
-    ports = _METRICS_PORTS.values()
+    targets = [(m.host, port) for m in plan.machines for port in _METRICS_PORTS.values()]
+    for group in plan.layout.groups:
+        targets += [(host, group.port(_METRICS_PORTS[BROKER_CONF])) for host in group.hosts]
     lines = [
         "# `ledgermq init` writes this file again. Name it in Prometheus's scrape_config_files.",
         "scrape_configs:",
@@ -94,7 +113,7 @@ def scrape_configuration(plan: Plan) -> str:
         f"    authorization: {{credentials: {plan.metrics_token}}}",
         "    static_configs:",
         "      - targets:",
-        *(f'          - "{join_address(m.host, port)}"' for m in plan.machines for port in ports),
+        *(f'          - "{join_address(*target)}"' for target in targets),
     ]
     return "".join(f"{line}\n" for line in lines)
 

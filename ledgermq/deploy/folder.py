@@ -14,7 +14,7 @@ from ledgermq.tooling.errors import CommandError
 
 from .bundle import CONFS, pack, unpack
 from .confs import BROKER_CONF, OPTION_KEYS
-from .plan import VERSION, Plan
+from .plan import VERSION, VERSION_WITH_LAYOUT, Layout, Plan
 from .record import Applied, Change, Record
 
 PLAN_FILE: Final = "cluster.json"
@@ -40,7 +40,7 @@ def read_plan(folder: Path) -> Plan | None:
         raise CommandError(f"Cannot read {path}: {e.strerror}.") from e
     except msgspec.DecodeError as e:
         raise CommandError(f"{path} is damaged: {e}. Restore it from your backup.") from e
-    if plan.version > VERSION:
+    if plan.version > VERSION_WITH_LAYOUT:
         raise CommandError(f"A newer ledgermq has written {path}. Use that version.")
     return replace(plan, version=VERSION)
 
@@ -55,7 +55,8 @@ def _write_settings(folder: Path) -> None:
 def write_plan(folder: Path, plan: Plan) -> None:
     """Write the plan, and the missing files for the operator's own keys."""
     _write_settings(folder)
-    encoded = msgspec.json.encode(plan, order="deterministic")
+    version = VERSION if plan.layout == Layout() else VERSION_WITH_LAYOUT
+    encoded = msgspec.json.encode(replace(plan, version=version), order="deterministic")
     write_durably(folder / PLAN_FILE, msgspec.json.format(encoded) + b"\n")
 
 

@@ -17,7 +17,7 @@ from ledgermq.tooling.command_line import program
 from ledgermq.tooling.errors import BadInputError, CommandError
 from ledgermq.tooling.processes import interrupts_held
 
-from .bundle import BrokerConf, pack, unpack, values_in
+from .bundle import CONFS, BrokerConf, pack, unpack, values_in
 from .confs import (
     ADDRESS_KEYS,
     BROKER_CONF,
@@ -33,6 +33,7 @@ from .confs import (
     scrape_configuration,
 )
 from .folder import PLAN_FILE, SETTINGS_FOLDER, read_plan, write_plan, write_recovered
+from .layout_options import with_layout
 from .plan import VERSION, Machine, Plan, checked_host, checked_hosts
 from .record import Applied, Record, record_in
 from .recovery import recovered
@@ -65,6 +66,17 @@ _CA_KEY_FILE: Final = "ca.key"
     help="Also serve clients without TLS, such as Go's classic one. They still need a user.",
 )  # fmt: skip
 @click.option(
+    "--data-dir", "data_dirs", metavar="[HOST=]PATH", multiple=True,
+    help="A folder for the stores, such as the mount point of a data disk, on all machines or on"
+    " one. A machine that has a store cannot get another path.",
+)  # fmt: skip
+@click.option(
+    "--group", "groups", metavar="NAME[=HOST,...]", multiple=True,
+    help="A further broker group, from RaftNode01 to RaftNode99, on the same machines or on three"
+    " or five named ones.",
+)  # fmt: skip
+@click.option("--dashboard", metavar="HOST", help="The machine that runs the dashboard.")
+@click.option(
     "--recover", "source", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path),
     help="Write a lost folder again, from a bundle or a tar file of a machine's /etc/ledgermq. It"
     " gets a new CA, and the machines keep their certificates.",
@@ -81,6 +93,9 @@ def init(
     floating_ip: str | None,
     balancer: str | None,
     allows_plain: bool | None,
+    data_dirs: tuple[str, ...],
+    groups: tuple[str, ...],
+    dashboard: str | None,
     source: Path | None,
     new_certificates: bool,
 ) -> None:
@@ -97,15 +112,10 @@ def init(
         raise BadInputError(f"{folder} has a cluster. Choose a new folder for --recover.")
     record = Record()
     if source:
-        files = unpack(source)
-        record = record_in(files, str(source))
-        certified = authority.hosts_in(files[SERVER_FILE])
-        plan = recovered(BrokerConf(values_in(files[BROKER_CONF])), hosts, certified)
-        managed = record.files.get(BROKER_CONF, Applied()).values
-        plan = replace(plan, chosen=frozenset(managed).intersection(OPTION_KEYS))
-        authority = authority.after(files[CA_FILE])
+        plan, record, authority = _recovered(source, hosts, authority)
     else:
         plan = _planned(folder, before, hosts)
+    plan = with_layout(plan, groups, data_dirs, dashboard)
     plan = _with_options(plan, name, floating_ip, balancer, allows_plain)
     closes_metrics = not plan.metrics_token and bool(before or source)
     plan = replace(plan, metrics_token=plan.metrics_token or profile.new_password())
@@ -149,6 +159,17 @@ def _stored_plan(folder: Path) -> Plan | None:
     return plan
 
 
+def _recovered(
+    source: Path, hosts: Sequence[str], new: Authority
+) -> tuple[Plan, Record, Authority]:
+    files = unpack(source)
+    record = record_in(files, str(source))
+    broker, certified = BrokerConf(values_in(files[BROKER_CONF])), new.hosts_in(files[SERVER_FILE])
+    plan = recovered(broker, hosts, certified, record.layout)
+    chosen = frozenset(record.files.get(BROKER_CONF, Applied()).values).intersection(OPTION_KEYS)
+    return replace(plan, chosen=chosen), record, new.after(files[CA_FILE])
+
+
 def _planned(folder: Path, before: Plan | None, hosts: Sequence[str]) -> Plan:
     if before:
         return before.with_hosts(checked_hosts(hosts)) if hosts else before
@@ -185,7 +206,7 @@ def _with_options(
         balancer = join_address(checked_host(place[0]), place[1])
     if floating_ip is not None or balancer is not None:
         plan = replace(plan, floating_ip=floating_ip or "", balancer=balancer or "")
-    if any(plan.floating_ip == each.host for each in plan.machines):
+    if any(plan.floating_ip == each.host for each in plan.all_machines):
         raise BadInputError(
             f"The floating IP {plan.floating_ip} is the address of a machine. Choose an unused one."
         )
@@ -227,9 +248,12 @@ def _write(folder: Path, plan: Plan, before: Plan | None, authority: Authority) 
             for name in (_CA_KEY_FILE, CA_FILE, SCRAPE_FILE, PROFILE_FILE, PLAN_FILE):
                 (folder / name).unlink(missing_ok=True)
             shutil.rmtree(folder / SETTINGS_FOLDER, ignore_errors=True)
-            _remove_bundles(folder, plan.machines)
+            _remove_bundles(folder, plan.all_machines)
         raise
-    _remove_bundles(folder, plan.former)
+    nodes = {each.node for each in plan.all_machines}
+    _remove_bundles(
+        folder, [m for m in before.all_machines if m.node not in nodes] if before else []
+    )
     return profiles
 
 
@@ -238,8 +262,10 @@ def _write_bundles(folder: Path, plan: Plan, authority: Authority) -> None:
         write_durably(folder / _CA_KEY_FILE, authority.private_pem)
     if not (folder / CA_FILE).exists():
         write_durably(folder / CA_FILE, authority.public_pem, 0o644)
-    for machine in plan.machines:
-        files = {name: text.encode() for name, text in confs(plan, machine).items()}
+    for machine in plan.all_machines:
+        texts = confs(plan, machine)
+        files = {name: texts.get(name, "").encode() for name in CONFS}
+        files[BROKER_CONF] = texts[plan.groups_at(machine.host)[0].conf].encode()
         files[CA_FILE] = authority.public_pem
         is_kept = plan.keeps_certificates and not machine.is_added
         hosts = plan.certified_hosts(machine)

@@ -17,7 +17,7 @@ from ledgermq.tooling.waiting import wait_for
 
 from . import fit, placing, service
 from .bundle import CONFS, BrokerConf, Files, unpack, values_in
-from .confs import BROKER_CONF, CA_FILE, ETC, METRICS_KEY, SERVER_FILE
+from .confs import BROKER_CONF, CA_FILE, ETC, METRICS_KEY, NAMESRV_CONF, SERVER_FILE, home_of
 from .service import USER, unit_of
 
 # The time for the servers to respond, and then for the members to find each other.
@@ -34,6 +34,8 @@ def join(bundle: Path) -> None:
     Without systemd, it prints the commands that start the servers.
     """
     files = unpack(bundle)
+    if not files[NAMESRV_CONF]:
+        raise CommandError(f"{bundle} is for a further broker group. Use `ledgermq apply`.")
     if os.geteuid():
         raise CommandError("join creates a user and services, so it needs root. Run it with sudo.")
     with placing.reporting_files(bundle):
@@ -43,7 +45,7 @@ def join(bundle: Path) -> None:
         if not service.has_systemd():
             _print_commands(broker)
             return
-        _install_units(broker)
+        _install_units()
     _start()
     _tell_state(broker)
     click.echo(f"{bundle} has passwords and a key, and is no longer needed here. Remove it.")
@@ -58,7 +60,10 @@ def _install(bundle: Path, files: Files) -> BrokerConf:
     fit.check_cluster(bundle, files, present)
     changes = fit.new_certificates(bundle, files, present) | _new_confs(files, present)
     user = service.service_user()
-    placing.make_folders(user, installation)
+    # An existing broker gets no new folder for its store, whose disk may not be mounted.
+    placing.make_folders(
+        user, installation, {name: b"" if name in present else files[name] for name in CONFS}
+    )
     if present:
         placing.check_as(user, present, changes)
     _place(files, present, changes, user)
@@ -97,7 +102,7 @@ def _place(files: Files, present: Files, changes: Files, user: pwd.struct_passwd
 def _print_commands(broker: BrokerConf) -> None:
     click.echo("This machine has no systemd. Let its service manager run these commands, as root:")
     for name in CONFS:
-        home = placing.home_of(name)
+        home = home_of(name)
         words = ["runuser", "-u", USER, "--", "env", "-C", str(home), f"HOME={home}"]
         click.echo(f"  {shlex.join([*words, *placing.command_of(name)])}")
     if broker.floating_ip:
@@ -106,8 +111,11 @@ def _print_commands(broker: BrokerConf) -> None:
     click.echo(printable(f"The broker {broker.node} then waits for {', '.join(others)}."))
 
 
-def _install_units(broker: BrokerConf) -> None:
-    for path, text in service.unit_files(broker.floating_ip).items():
+def _install_units() -> None:
+    confs = {name: (ETC / name).read_bytes() for name in CONFS}
+    for path, text in service.unit_files(confs, service.shipped_folder()).items():
+        if text is None:
+            continue
         if not os.path.lexists(path):
             placing.place_unit(path, text)
         elif path.read_bytes() != text:

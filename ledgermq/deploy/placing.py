@@ -12,13 +12,14 @@ from typing import Final
 import click
 import psutil
 
+from ledgermq.base.config.keys import Apply
 from ledgermq.base.flush import write_durably
 from ledgermq.tooling import processes
 from ledgermq.tooling.errors import CommandError
 
-from . import service
-from .bundle import CONFS, Files
-from .confs import CA_FILE, ETC, INSTALL, STATE, kind_of
+from . import drop_ins, service
+from .bundle import Files, values_in
+from .confs import CA_FILE, ETC, INSTALL, STATE, home_of, kind_of
 from .service import USER
 
 # The prefix of the copies that the servers check. They lie beside the files, for relative paths.
@@ -37,8 +38,22 @@ def reporting_files(bundle: Path) -> Iterator[None]:
         ) from e
 
 
-def make_folders(user: pwd.struct_passwd, installation: Path) -> None:
-    """Create the link to the installation and the servers' folders, where they are missing."""
+def check_folders(confs: Files) -> None:
+    """Refuse the files of new stores or archives if their disks are missing."""
+    for name, conf in confs.items():
+        for rule in Apply.STORE_FOLDER, Apply.SHARED_FOLDER:
+            for key, path in drop_ins.outside(name, values_in(conf), rule).items():
+                needed = path.parent if rule == Apply.STORE_FOLDER else path
+                if not needed.is_dir():
+                    raise CommandError(
+                        f"{name} has {key}={path}, but this machine has no folder {needed}. Mount"
+                        " its disk there, or correct the path."
+                    )
+
+
+def make_folders(user: pwd.struct_passwd, installation: Path, confs: Files) -> None:
+    """Create the link to the installation, and the folders of new servers with these files."""
+    check_folders(confs)
     owner = user.pw_uid, user.pw_gid
     if not os.path.lexists(INSTALL):
         _make_folder(INSTALL.parent, 0o755)
@@ -47,10 +62,14 @@ def make_folders(user: pwd.struct_passwd, installation: Path) -> None:
     _make_folder(ETC, 0o755)
     os.chown(ETC, *owner)
     _make_folder(STATE, 0o755)
-    for name in CONFS:
+    for name, conf in confs.items():
         _make_folder(home := home_of(name), 0o750)
         if not home.stat().st_uid:  # it may also be the mount point of a new disk
             os.chown(home, *owner)
+        for store in drop_ins.outside(name, values_in(conf), Apply.STORE_FOLDER).values():
+            _make_folder(store, 0o750)
+            if {path.name for path in store.iterdir()} <= {"lost+found"}:
+                os.chown(store, *owner)
 
 
 def place(name: str, data: bytes, user: pwd.struct_passwd) -> None:
@@ -76,11 +95,6 @@ def _make_folder(path: Path, mode: int) -> None:
     if not path.is_dir():
         path.mkdir()
         path.chmod(mode)
-
-
-def home_of(name: str) -> Path:
-    """Return the folder of the server that has this file."""
-    return STATE / Path(name).stem
 
 
 def command_of(name: str) -> list[str]:

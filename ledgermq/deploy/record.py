@@ -7,6 +7,8 @@ import msgspec
 
 from ledgermq.tooling.errors import CommandError
 
+from .plan import Layout
+
 RECORD_FILE: Final = "applied.json"
 
 # The values of keys; None stands for a missing line.
@@ -34,10 +36,15 @@ class Applied(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Record(msgspec.Struct, omit_defaults=True):
-    """The last change of a machine, and its managed keys by the names of their files."""
+    """The last change of a machine, and its managed keys by the names of their files.
+
+    Attributes:
+        layout: that of the folder, for `init --recover`.
+    """
 
     change: Change = Change()
     files: dict[str, Applied] = {}
+    layout: Layout = Layout()
 
 
 def record_in(files: Mapping[str, bytes], place: str) -> Record:

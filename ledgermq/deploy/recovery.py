@@ -10,15 +10,18 @@ from ledgermq.tooling.errors import BadInputError
 
 from .bundle import BrokerConf
 from .confs import METRICS_KEY
-from .plan import VERSION, Machine, Plan, checked_hosts
+from .plan import VERSION, Layout, Machine, Plan, checked_hosts
 
 
-def recovered(broker: BrokerConf, hosts: Sequence[str], certified: Sequence[str]) -> Plan:
+def recovered(
+    broker: BrokerConf, hosts: Sequence[str], certified: Sequence[str], layout: Layout
+) -> Plan:
     """Return the plan.
 
     Args:
         hosts: the machines; without any, those of the broker's name servers.
         certified: the hosts in the certificate of that machine.
+        layout: the one that it has recorded.
 
     Raises:
         BadInputError: the files do not describe these machines.
@@ -34,6 +37,11 @@ def recovered(broker: BrokerConf, hosts: Sequence[str], certified: Sequence[str]
         )
     if not broker.inner_password:
         raise BadInputError("These files have no innerClientAuthenticationCredentials of `init`.")
+    # These machines have their certificates, unlike those that are added from now on.
+    groups = (
+        replace(group, machines=tuple(replace(m, is_added=False) for m in group.machines))
+        for group in layout.groups
+    )
     plan = Plan(
         VERSION,
         tuple(each for each in members if each.host in hosts),
@@ -46,6 +54,7 @@ def recovered(broker: BrokerConf, hosts: Sequence[str], certified: Sequence[str]
         metrics_token=values.get(METRICS_KEY, ""),
         keeps_certificates=True,
         file_sizes=broker.file_sizes,
+        layout=replace(layout, groups=tuple(groups)),
     )
     usual = plan.certified_hosts(Machine(broker.node, broker.hosts[broker.node]))
     return replace(plan, name=next((host for host in certified if host not in usual), ""))

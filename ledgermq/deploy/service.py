@@ -16,13 +16,15 @@ from typing import Final
 import ledgermq
 from ledgermq.tooling.errors import CommandError
 
+from . import drop_ins
+from .bundle import BrokerConf, Files, values_in
 from .confs import BROKER_CONF, INSTALL, STATE, kind_of
 
 USER: Final = "ledgermq"
 UNIT_FOLDER: Final = Path("/etc/systemd/system")
 DROP_IN: Final = UNIT_FOLDER / "ledgermq-broker@broker.service.d/floating-ip.conf"
 # ProtectHome= hides these folders from the services.
-_HIDDEN: Final = tuple(Path("/", name) for name in ("home", "root", "run/user"))
+HIDDEN: Final = tuple(Path("/", name) for name in ("home", "root", "run/user"))
 _EXAMPLE_IP: Final = b"192.168.0.100"
 _COMMAND_S, _LOG_LINES = 120, 12
 _SBIN: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -48,11 +50,11 @@ def unit_of(name: str) -> str:
     return f"ledgermq-broker@{Path(name).stem}" if kind == "broker" else f"ledgermq-{kind}"
 
 
-def is_unit_of(unit: str, name: str) -> bool:
-    """Whether a unit's file, or the drop-in, concerns the server with this configuration file."""
-    if unit == DROP_IN.name:
-        return name == BROKER_CONF
-    return unit_of(name).startswith(unit.removesuffix(".service"))
+def is_unit_of(path: Path, name: str) -> bool:
+    """Whether a unit's file, or a drop-in, concerns the server with this configuration file."""
+    if path.suffix == ".service":
+        return unit_of(name).startswith(path.stem)
+    return path.parent.name == f"{unit_of(name)}.service.d"
 
 
 def shipped_folder() -> Path:
@@ -65,13 +67,19 @@ def shipped_folder() -> Path:
     return shipped
 
 
-def unit_files(floating_ip: str) -> dict[Path, bytes]:
-    """Return the units by their places, with the drop-in for a floating IP."""
-    shipped = shipped_folder()
-    files = {UNIT_FOLDER / unit.name: unit.read_bytes() for unit in shipped.glob("*.service")}
-    if floating_ip:
+def unit_files(confs: Files, shipped: Path) -> dict[Path, bytes | None]:
+    """Return by their places the units in a folder, and the drop-ins for these configurations.
+
+    None stands for a drop-in that must not exist.
+    """
+    files: dict[Path, bytes | None] = {DROP_IN: None}
+    files |= {UNIT_FOLDER / unit.name: unit.read_bytes() for unit in shipped.glob("*.service")}
+    if floating_ip := BrokerConf(values_in(confs.get(BROKER_CONF, b""))).floating_ip:
         text = (shipped / DROP_IN.name).read_bytes()
         files[DROP_IN] = text.replace(_EXAMPLE_IP, floating_ip.encode())
+    for name, conf in confs.items():
+        place = UNIT_FOLDER / f"{unit_of(name)}.service.d" / drop_ins.FILE
+        files[place] = drop_ins.text_of(name, values_in(conf))
     return files
 
 
@@ -83,7 +91,7 @@ def last_lines(unit: str) -> str:
 def hidden_path(paths: Iterable[Path]) -> Path | None:
     """Return the first of these paths that the services cannot see."""
     places = (place for path in paths for place in (path.absolute(), path.resolve()))
-    return next((p for p in places if any(map(p.is_relative_to, _HIDDEN))), None)
+    return next((p for p in places if any(map(p.is_relative_to, HIDDEN))), None)
 
 
 def own_installation() -> Path:

@@ -17,7 +17,7 @@ def next_steps(
     """Yield the lines; `profiles` have got new addresses."""
     apply = f"  {program('ledgermq')} apply {_quoted(folder)}"
     new = [each for each in plan.machines if before and each not in before.machines]
-    if plan.keeps_certificates and not new:
+    if plan.keeps_certificates and not new and (not before or before.layout == plan.layout):
         yield f"\nIf the operator's password was changed, write it into {folder / PROFILE_FILE}."
         yield "1. Let the machines trust the new CA too; they keep their certificates:"
         yield apply

@@ -14,12 +14,17 @@ class Apply(Enum):
     SET = auto()
     # It warns, because the server may then refuse clients that it has served.
     RESTRICTS = auto()
+    # It copies the file if the value is a name in its folder.
+    COPIED_FILE = auto()
+    # It lets the service write in this folder, which all machines have mounted.
+    SHARED_FOLDER = auto()
     # It refuses the others.
     IDENTITY = auto()
     # An identity whose value may name the machine, so a copy of the file gets the new one's name.
     HOST = auto()
     PORT = auto()
-    STORE_PATH = auto()
+    STORE_FOLDER = auto()
+    STORE_FILE = auto()
     PATH = auto()
     FILE_SIZE = auto()
     SECRET = auto()

@@ -20,6 +20,7 @@ from ledgermq.tooling.report.drill_verdict import last_line
 from ledgermq.tooling.report.verdict import FAILED, NOT_TESTED, PASSED
 
 from . import on_machine, review, watch
+from .differences import Differences
 from .facts import Report
 from .fleet import Fleet
 from .installer import PREVIOUS
@@ -128,17 +129,26 @@ class _Run:
         tell("\n".join(survey.lines()))
         for note in dict.fromkeys(review.notes(self._wish, survey)):
             tell(f"Note: {note}")
-        self._check(survey, is_empty=False)
+        for each in filter(Differences.lines, survey.machines):
+            link = self._fleet.links[each.machine]
+            link.call(on_machine.check_folders, each.edits)
+            if CA_FILE in each.facts.files:
+                link.call(
+                    on_machine.check, [e for e in each.edits if not e.needs_folders], each.files
+                )
         return survey
 
-    def _check(self, survey: Survey, *, is_empty: bool) -> None:
-        """An empty machine needs the user and the folders, so its check follows the question."""
+    def _prepare(self, survey: Survey) -> None:
+        """A new server needs the user and its folders, so its check follows the question."""
         for each in survey.machines:
-            if each.lines() and is_empty == (CA_FILE not in each.facts.files):
+            if (
+                each.new
+                or CA_FILE not in each.facts.files
+                or any(e.needs_folders for e in each.edits)
+            ):
                 link = self._fleet.links[each.machine]
-                if is_empty:
-                    link.call(on_machine.prepare)
-                link.call(on_machine.check, each.edits, each.certificates)
+                link.call(on_machine.prepare, each.edits)
+                link.call(on_machine.check, each.edits, each.files)
 
     def ask(self, survey: Survey, *, yes: bool) -> None:
         """Get the operator's consent, and start the load; raises CommandError."""
@@ -157,7 +167,7 @@ class _Run:
         rollout, reasons = self._rollout, []
         reports: dict[str, Report] = {}
         try:
-            self._check(first, is_empty=True)
+            self._prepare(first)
             self._mark(first)
             if first.differs:
                 rollout.run(rollout.survey())
@@ -193,8 +203,12 @@ class _Run:
             write_file_sizes(self._folder, self._wish.plan, sizes)
         for each in survey.machines:
             link = self._fleet.links[each.machine]
-            same = {edit.name: edit.managed for edit in each.edits if edit.after == edit.before}
-            link.call(on_machine.mark, change, same)
+            same = {
+                edit.name: edit.managed
+                for edit in each.edits
+                if edit.after == edit.before and edit not in each.new
+            }
+            link.call(on_machine.mark, change, self._wish.plan.layout, same)
             for name, server in each.facts.servers.items():
                 if server.is_current and name in same:
                     link.call(on_machine.confirm, name)

@@ -2,18 +2,19 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 from ledgermq import __version__
 from ledgermq.base.config.keys import Apply
 from ledgermq.base.net.tls.certificates import certificates_in
 from ledgermq.deploy.bundle import values_in
-from ledgermq.deploy.confs import CA_FILE, METRICS_KEY, SERVER_FILE, kind_of
+from ledgermq.deploy.confs import CA_FILE, DASHBOARD_CONF, METRICS_KEY, SERVER_FILE, kind_of
 from ledgermq.deploy.keys import names_of
 from ledgermq.deploy.plan import Machine
 from ledgermq.deploy.service import is_unit_of, unit_of
 
-from .edits import NAME_SERVER_KEYS, servers_of, shown
-from .facts import Edit, Facts
+from .edits import NAME_SERVER_KEYS, shown
+from .facts import Edit, Facts, Server
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -22,23 +23,28 @@ class Differences:
 
     Attributes:
         version: the one that it had at first; "" for none.
-        certificates: the files that change.
+        files: the certificates that change, and the new copies of the folder's files.
+        loses_dashboard: `apply` stops and disables it.
     """
 
     machine: Machine
     facts: Facts
     version: str
     edits: list[Edit]
-    certificates: dict[str, bytes]
+    files: dict[str, bytes]
+    loses_dashboard: bool = False
 
     @property
-    def is_new(self) -> bool:
-        """Whether it has not joined yet."""
-        return servers_of(self.facts).keys() != self.facts.servers.keys()
+    def new(self) -> list[Edit]:
+        """The edits of the servers that it does not have yet."""
+        return [edit for edit in self.edits if edit.name not in self.facts.servers]
+
+    def _server(self, edit: Edit) -> Server:
+        return self.facts.servers.get(edit.name, Server())
 
     def pid(self, edit: Edit) -> int:
         """Return the process of a file's server; 0 if it does not run."""
-        return servers_of(self.facts)[edit.name].pid
+        return self._server(edit).pid
 
     def restarts(self, *kinds: str) -> list[Edit]:
         """Return the edits of the servers whose loaded state differs; by default of all kinds."""
@@ -47,8 +53,8 @@ class Differences:
             for edit in self.edits
             if kind_of(edit.name) in kinds or not kinds
             if edit.after != edit.before
-            or not servers_of(self.facts)[edit.name].is_current
-            or any(is_unit_of(unit, edit.name) for unit in self.facts.old_units)
+            or not self._server(edit).is_current
+            or any(is_unit_of(Path(unit), edit.name) for unit in self.facts.old_units)
         ]
 
     def lines(self) -> list[str]:
@@ -57,7 +63,7 @@ class Differences:
         if not facts.has_release:
             another = " (another build)" if self.version == __version__ else ""
             found.append(f"release: {self.version or 'none'} -> {__version__}{another}")
-        new = [*self.certificates, *facts.old_units]
+        new = [*self.files, *facts.old_units]
         if new := new + [edit.name for edit in self.edits if edit.before is None]:
             found.append(f"new files: {', '.join(new)}")
         for edit in self.edits:
@@ -68,15 +74,15 @@ class Differences:
         for verb, runs in ("start", False), ("restart", True):
             if units := [unit_of(e.name) for e in self.restarts() if bool(self.pid(e)) == runs]:
                 found.append(f"{verb}: {', '.join(units)}")
-        return found
+        return found + [f"stop: {unit_of(DASHBOARD_CONF)}"] * self.loses_dashboard
 
     def warnings(self) -> Iterator[str]:
         """Yield what can cut off clients."""
         for edit in self.edits:
             for key, (_, new) in edit.changes.items() if edit.before is not None else ():
                 yield from filter(None, [_cut_off(kind_of(edit.name), key, new)])
-        present, future = self.facts.files, self.facts.files | self.certificates
-        if SERVER_FILE in self.certificates and SERVER_FILE in present:
+        present, future = self.facts.files, self.facts.files | self.files
+        if SERVER_FILE in self.files and SERVER_FILE in present:
             if len(certificates_in(future[CA_FILE])) > 1:
                 yield f"Clients that lack the folder's present {CA_FILE} will be cut off."
             if lost := _hosts(present[SERVER_FILE]) - _hosts(future[SERVER_FILE]):

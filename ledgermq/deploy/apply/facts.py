@@ -2,6 +2,7 @@
 
 from msgspec import Struct, field
 
+from ledgermq.deploy.confs import STORE_KEY
 from ledgermq.deploy.record import Applied, Record, Values
 
 
@@ -24,10 +25,11 @@ class Facts(Struct, frozen=True):
 
     Attributes:
         servers: by the names of their files; none on a machine that has not joined.
-        files: those of them that exist, and the certificates without their key.
+        files: those of them that exist, the certificates without their key, and empty copies.
         has_release: /opt/ledgermq leads to the new release.
         old_units, edited_units: those that `apply` replaces, and those that it keeps.
-        disk_bytes: the size of the disk for a new store of the broker; None if it has a store.
+        stores: the folders of the stores that exist, by the names of their brokers' files.
+        disk_bytes: the size of the disk for new stores.
     """
 
     servers: dict[str, Server] = {}
@@ -36,7 +38,8 @@ class Facts(Struct, frozen=True):
     has_release: bool = False
     old_units: list[str] = []
     edited_units: list[str] = []
-    disk_bytes: int | None = None
+    stores: dict[str, str] = {}
+    disk_bytes: int = 0
 
 
 class Edit(Struct, frozen=True):
@@ -53,6 +56,11 @@ class Edit(Struct, frozen=True):
     after: bytes
     changes: dict[str, tuple[str | None, str | None]]
     managed: Values
+
+    @property
+    def needs_folders(self) -> bool:
+        """Whether its server or its store is new."""
+        return self.before is None or STORE_KEY in self.changes
 
     def applied_after(self, earlier: Applied) -> Applied:
         """Return the record's entry; an earlier change that is not proven can still be undone."""
@@ -81,6 +89,7 @@ class GroupState(Struct, frozen=True):
 
     Attributes:
         problem: why it has no `leader`.
+        is_registered: the name servers know a broker of it.
         is_refused: the cause is the operator's profile.
         members: their addresses by their ids, as in `BrokerStatus.members`.
         troubles: the members that are down or have not caught up, each with a clause about it.
@@ -90,6 +99,7 @@ class GroupState(Struct, frozen=True):
     leader: str = ""
     problem: str = ""
     is_refused: bool = False
+    is_registered: bool = False
     members: dict[str, str] = {}
     voters: list[str] = []
     troubles: dict[str, str] = {}

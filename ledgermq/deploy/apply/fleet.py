@@ -9,8 +9,7 @@ from typing import Final
 from ledgermq import __version__
 from ledgermq.base.release import OLDEST_PEER_VERSION
 from ledgermq.deploy import fit
-from ledgermq.deploy.bundle import CONFS
-from ledgermq.deploy.confs import CA_FILE
+from ledgermq.deploy.confs import CA_FILE, confs
 from ledgermq.deploy.plan import Machine
 from ledgermq.deploy.service import unit_of
 from ledgermq.tooling.command_line import tell
@@ -45,11 +44,11 @@ class Fleet(ExitStack):
     @property
     def unreachable(self) -> list[Machine]:
         """The machines without a connection."""
-        return [each for each in self._wish.plan.machines if each not in self.links]
+        return [each for each in self._wish.plan.all_machines if each not in self.links]
 
     def connect(self) -> None:
         """Connect and lock the machines in their order, so two runs cannot share them."""
-        for machine in self._wish.plan.machines:
+        for machine in self._wish.plan.all_machines:
             with suppress(UnreachableError):
                 self.links[machine], self._shelves[machine] = self._open(machine)
                 if current := self._shelves[machine].current:
@@ -68,12 +67,9 @@ class Fleet(ExitStack):
         having = {m: {*s.current.extras} for m, s in self._shelves.items() if s.current}
         # A new machine gets the extras of the others.
         usual = set().union(*having.values()) if having or package.given else {"dashboard"}
-        needed = {"s3"} if "objectStoreBucket" in self._wish.settings["broker"] else set()
+        extras = {each: having.get(each, usual) | self._needed(each) for each in self.links}
         threads = ThreadPoolExecutor(len(self.links))
-        ends = [
-            threads.submit(self._install, each, package, having.get(each, usual) | needed)
-            for each in self.links
-        ]
+        ends = [threads.submit(self._install, each, package, extras[each]) for each in self.links]
         threads.shutdown(wait=False)  # After Ctrl-C, they end with their connections.
         for error in [end.exception() for end in ends]:
             if error:
@@ -89,6 +85,14 @@ class Fleet(ExitStack):
             if not (target.is_compiled or package.given or target == current):
                 tell(f"{machine.host} gets the slower pure Python. For a compiler, {PACKAGES}")
             link.call(installer.enter, target.folder)
+
+    def _needed(self, machine: Machine) -> set[str]:
+        """Return the extras that the folder's servers on a machine need."""
+        needs = {
+            "s3": "objectStoreBucket" in self._wish.settings["broker"],
+            "dashboard": machine.host == self._wish.plan.layout.dashboard,
+        }
+        return set(filter(needs.get, needs))
 
     def _install(self, machine: Machine, package: Package, extras: Collection[str]) -> Installation:
         link, shelf = self.links[machine], self._shelves[machine]
@@ -123,24 +127,30 @@ class Fleet(ExitStack):
 
     def survey(self) -> dict[Machine, Facts]:
         """Return the state of the machines; one whose connection has ended becomes unreachable."""
-        found = {}
+        found, plan = {}, self._wish.plan
         for machine, link in list(self.links.items()):
             try:
-                found[machine] = link.call(on_machine.survey)
+                names = list(confs(plan, machine))
+                data_dir = plan.layout.data_dir(machine.host)
+                found[machine] = link.call(on_machine.survey, names, data_dir)
             except LostError:
                 del self.links[machine]
         return found
 
-    def retire(self, machine: Machine) -> None:
-        """Disable the three servers of a machine that has left; its store stays."""
-        units = list(map(unit_of, CONFS))
+    def retire(self, machine: Machine, names: Collection[str]) -> None:
+        """Disable the servers with these files, on a machine that has left; its stores stay."""
+        units = list(map(unit_of, names))
         try:
-            link, shelf = self._open(machine)
+            if kept := next((each for each in self.links if each.host == machine.host), None):
+                link, shelf = self.links[kept], self._shelves[kept]
+            else:
+                link, shelf = self._open(machine)
             theirs = {CA_FILE: shelf.authorities.encode("latin-1")}
             # Its address may belong to another machine by now.
             if fit.shares_ca(next(iter(self._wish.bundles.values())), theirs):
                 link.call(installer.retire, units)
-                tell(f"Stopped the servers of {machine.host}. Its store stays.")
+                what = f"{', '.join(units)} on" if kept else "the servers of"
+                tell(f"Stopped {what} {machine.host}. Its store stays.")
         except CommandError as e:
             tell(f"{e} If it returns, run there: systemctl disable --now {' '.join(units)}")
 

@@ -12,11 +12,25 @@ import psutil
 
 from ledgermq.base.config.properties import decode, rewrite
 from ledgermq.base.flush import write_durably
+from ledgermq.client.profile import PROFILE_VARIABLE
 from ledgermq.deploy import fit, placing, service
 from ledgermq.deploy.bundle import CONFS, BrokerConf, values_in
-from ledgermq.deploy.confs import BROKER_CONF, CA_FILE, ETC, INSTALL, SERVER_FILE, kind_of
+from ledgermq.deploy.confs import (
+    BROKER_CONF,
+    CA_FILE,
+    COPY,
+    DASHBOARD_CONF,
+    ETC,
+    INSTALL,
+    SERVER_FILE,
+    STORE_KEY,
+    home_of,
+    kind_of,
+    store_of,
+)
+from ledgermq.deploy.plan import Layout
 from ledgermq.deploy.record import RECORD_FILE, Applied, Change, Record, Values, record_in
-from ledgermq.deploy.service import unit_of
+from ledgermq.deploy.service import UNIT_FOLDER, unit_of
 from ledgermq.process import loaded
 from ledgermq.tooling import processes, ready
 from ledgermq.tooling.errors import CommandError
@@ -29,24 +43,32 @@ _OWN: Final = Path(sys.prefix).resolve()
 _PRIVATE_KEY: Final = re.compile(rb"(?s)-----BEGIN [A-Z ]*PRIVATE KEY.*?END [A-Z ]*KEY-----")
 
 
-def survey() -> Facts:
-    """Return the state of this machine."""
-    names = {*CONFS, *(path.name for path in ETC.glob("[!.]*.conf"))}
+def survey(wanted: list[str], data_dir: str) -> Facts:
+    """Return the state of this machine, for which the folder has these files and this data disk."""
+    names = {*CONFS, *wanted, *(path.name for path in ETC.glob("[!.]*.conf"))}
     servers = {name: server for name in sorted(names) if (server := _server(name))}
-    files = _present(*servers, *(() if servers.keys() & CONFS else CONFS), CA_FILE, SERVER_FILE)
+    may_be_new = {*wanted} - set(CONFS if servers.keys() & CONFS else ())
+    files = _present(*servers, *may_be_new, CA_FILE, SERVER_FILE)
     if SERVER_FILE in files:
         files[SERVER_FILE] = _PRIVATE_KEY.sub(b"", files[SERVER_FILE])
-    old, edited = units.differing()
-    old_units, edited_units = ([path.name for path in paths] for paths in (old, edited))
-    return Facts(
-        servers, files, _record(), INSTALL.resolve() == _OWN, old_units, edited_units, _disk_bytes()
-    )
+    files |= {path.name: b"" for path in ETC.glob(f"[!.]*{COPY}")}
+    old, edited = ([str(p.relative_to(UNIT_FOLDER)) for p in paths] for paths in units.differing())
+    stores = {name: store for name in wanted if (store := _store(name, files.get(name), data_dir))}
+    has_release = INSTALL.resolve() == _OWN
+    return Facts(servers, files, _record(), has_release, old, edited, stores, _disk_bytes(data_dir))
 
 
-def _disk_bytes() -> int | None:
-    store = placing.home_of(BROKER_CONF) / "store"
-    if any(store.glob("dledger-*")):
-        return None
+def _store(name: str, conf: bytes | None, data_dir: str) -> str:
+    """Return the folder of a broker's store; "" if it has none. Its file may have been lost."""
+    if conf is None:
+        places = [store_of(name, ""), store_of(name, data_dir)]
+    else:
+        places = [home_of(name) / values_in(conf).get(STORE_KEY, "store").removeprefix("~/")]
+    return next((str(place) for place in places if any(place.glob("dledger-*"))), "")
+
+
+def _disk_bytes(data_dir: str) -> int:
+    store = store_of(BROKER_CONF, data_dir)
     use = shutil.disk_usage(next(path for path in (store, *store.parents) if path.exists()))
     return use.used + use.free
 
@@ -60,7 +82,7 @@ def _server(name: str) -> Server | None:
 
 
 def _is_current(name: str, pid: int) -> bool:
-    return loaded.is_current(ETC / name, pid, str(placing.home_of(name)))
+    return loaded.is_current(ETC / name, pid, str(home_of(name)))
 
 
 def _present(*names: str) -> dict[str, bytes]:
@@ -75,47 +97,67 @@ def _save(record: Record) -> None:
     write_durably(ETC / RECORD_FILE, msgspec.json.format(msgspec.json.encode(record)) + b"\n")
 
 
-def new_certificates(bundle: str, files: dict[str, bytes], broker: bytes) -> dict[str, bytes]:
-    """Return the certificate files that change; `broker` is the future broker.conf.
+def new_certificates(
+    bundle: str, files: dict[str, bytes], name: str, broker: bytes
+) -> dict[str, bytes]:
+    """Return the certificate files that change; `broker` is the future of its first broker's file.
 
     Raises:
         CommandError: the bundle does not fit this machine.
     """
-    path, present = Path(bundle), _present(CA_FILE, SERVER_FILE, *CONFS)
+    path, present = Path(bundle), _present(CA_FILE, SERVER_FILE)
+    if any(ETC.glob("[!.]*.conf")):  # Any server makes it a machine of some cluster.
+        present[BROKER_CONF] = _present(name).get(name, b"")
     fit.check_machine(path, BrokerConf(values_in(files[BROKER_CONF])))
     fit.check_cluster(path, files, present, needs_ca=True)
     future = present | {BROKER_CONF: broker}
     # All machines get a new CA before any gets a certificate, so both can come in one run.
     found = fit.new_certificates(path, files, future)
     found |= fit.new_certificates(path, files, future | found)
-    return {name: data for name, data in found.items() if data != present.get(name)}
+    return {each: data for each, data in found.items() if data != present.get(each)}
 
 
-def check(edits: list[Edit], certificates: dict[str, bytes]) -> None:
+def check_folders(edits: list[Edit]) -> None:
+    """Refuse a new path whose disk this machine lacks; nothing changes."""
+    placing.check_folders({edit.name: _new_lines(edit) for edit in edits})
+
+
+def _new_lines(edit: Edit) -> bytes:
+    if edit.before is None:
+        return edit.after
+    new = rewrite("", {key: value for key, (_, value) in edit.changes.items()})
+    return new.encode(errors="surrogateescape")
+
+
+def check(edits: list[Edit], files: dict[str, bytes]) -> None:
     """Let the new release's servers check their future files; nothing changes."""
     edits = [edit for edit in edits if kind_of(edit.name) != "dashboard"]
     changes = {edit.name: edit.after for edit in edits if edit.after != edit.before}
     present = {edit.name: edit.before for edit in edits if edit.before is not None}
     with placing.reporting_files(ETC):
-        placing.check_as(service.service_user(), present, certificates | changes)
+        placing.check_as(service.service_user(), present, files | changes)
 
 
-def prepare() -> None:
-    """Create the user and the folders, where they are missing."""
+def prepare(edits: list[Edit]) -> None:
+    """Create the user, and the folders of new servers and stores.
+
+    An existing broker gets no new folder for its store, whose disk may not be mounted.
+    """
     with placing.reporting_files(ETC):
-        placing.make_folders(service.service_user(), _OWN)
+        confs = {edit.name: _new_lines(edit) for edit in edits}
+        placing.make_folders(service.service_user(), _OWN, confs)
 
 
-def place_certificate(name: str, data: bytes) -> None:
-    """Write a certificate file; the servers load it by themselves."""
+def place_file(name: str, data: bytes) -> None:
+    """Write a copy, or a certificate file, which the servers load by themselves."""
     with placing.reporting_files(ETC):
         placing.place(name, data, service.service_user())
 
 
-def mark(change: Change, managed: dict[str, Values]) -> None:
+def mark(change: Change, layout: Layout, managed: dict[str, Values]) -> None:
     """Record the folder's state, and the managed keys of files that need no change."""
     record = _record()
-    record.change = change
+    record.change, record.layout = change, layout
     for name, values in managed.items():
         record.files[name] = msgspec.structs.replace(
             record.files.get(name, Applied()), values=values
@@ -157,9 +199,28 @@ def _link(path: Path, target: Path) -> None:
     new.replace(path)
 
 
-def enable() -> None:
-    """Let the three servers of a new machine start at boot."""
-    service.require(["systemctl", "enable", *map(unit_of, CONFS)])
+def enable(names: list[str]) -> None:
+    """Let new servers start at boot."""
+    service.require(["systemctl", "enable", *map(unit_of, names)])
+
+
+def remove_dashboard() -> None:
+    """Disable the dashboard, and take its profile away."""
+    service.require(["systemctl", "disable", "--now", unit_of(DASHBOARD_CONF)])
+    record, text = _record(), decode(_present(DASHBOARD_CONF).get(DASHBOARD_CONF, b""))
+    with placing.reporting_files(ETC):
+        kept = rewrite(text, {PROFILE_VARIABLE: None}).encode(errors="surrogateescape")
+        placing.place(DASHBOARD_CONF, kept, service.service_user())
+        del record.files[DASHBOARD_CONF]
+        _save(record)
+
+
+def remove_unused_copies() -> None:
+    """Remove those that no file names, and that no failed change would need again."""
+    used = b"".join(_present(RECORD_FILE, *(path.name for path in ETC.glob("*.conf"))).values())
+    for path in ETC.glob(f"*{COPY}"):
+        if path.name.encode() not in used:
+            path.unlink()
 
 
 def put_back(name: str) -> list[str]:
@@ -191,8 +252,11 @@ def progress(name: str, pid: int) -> Progress:
             process, kind = psutil.Process(pid), kind_of(name)
             if not _is_current(name, pid):
                 trouble = f"has not loaded {ETC / name}"
+            elif kind == "dashboard":
+                listens = any(c.status == psutil.CONN_LISTEN for c in process.net_connections())
+                trouble = "" if listens else "does not listen"
             else:
-                trouble = "" if kind == "dashboard" else ready.state_of(kind, pid, alive=True)[1]
+                trouble = ready.state_of(kind, pid, alive=True)[1]
             disk = process.io_counters()
             used_s = sum(process.cpu_times()[:2])
             return Progress(trouble, False, used_s, disk.read_bytes + disk.write_bytes)

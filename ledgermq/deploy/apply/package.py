@@ -16,12 +16,13 @@ from ledgermq import __version__
 from ledgermq.deploy.service import shipped_folder
 from ledgermq.tooling.errors import BadInputError
 
-from .installer import build_of
+from .installer import build_of, extras_in
 
 _PACKAGE: Final = Path(ledgermq.__file__).parent
 # A wheel has the files for its own build in the package, and a checkout has them at its top.
 _SOURCE: Final = _PACKAGE / "source" if (_PACKAGE / "source").is_dir() else _PACKAGE.parent
 _BUILD_FILES: Final = ("pyproject.toml", "hatch_build.py", "CHANGELOG.md", "LICENSE", "NOTICE")
+_SERVER_EXTRAS: Final = {"dashboard", "lz4", "s3"}
 _AT_THE_TOP: Final = {"broker", "client", "conf", "dledger", "examples", "namesrv"}
 
 
@@ -59,7 +60,7 @@ class Package:
                 raise BadInputError(
                     f"{given} has {'other code than' if wheels else 'no wheel of'} this ledgermq"
                     f" {__version__}. Build one on a machine like the servers, in this release's"
-                    " source: pip wheel -w FOLDER '.[dashboard]'"
+                    " source: pip wheel -w FOLDER '.[dashboard,s3]'"
                 )
 
     def may_be_compiled(self, can_compile: bool) -> bool:
@@ -71,10 +72,22 @@ class Package:
 
     def pip_arguments(self, extras: Collection[str]) -> list[str]:
         """Return what follows `pip install`, in the folder of the unpacked `archive`."""
-        named = f"[{','.join(sorted(extras))}]" if extras else ""
+        named = ",".join(sorted({*extras, *self._offered_extras()}))
+        named = named and f"[{named}]"
         if self.given and self.given.is_dir():
             return ["--no-index", "--find-links", "files", f"ledgermq{named}=={__version__}"]
         return [f"./files/{self.given.name}{named}" if self.given else f"./files{named}"]
+
+    def _offered_extras(self) -> set[str]:
+        """Return the servers' extras whose wheels a given folder has."""
+        if not (self.given and self.given.is_dir()):
+            return set()
+        names = {
+            path.name.split("-")[0].lower().replace("_", "-") for path in self.given.glob("*.whl")
+        }
+        with ZipFile(next(self.given.glob(f"ledgermq-{__version__}-*.whl"))) as wheel:
+            metadata = wheel.read(f"ledgermq-{__version__}.dist-info/METADATA").decode()
+        return _SERVER_EXTRAS.intersection(extras_in(metadata, names))
 
     @cached_property
     def archive(self) -> bytes:

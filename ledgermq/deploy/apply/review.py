@@ -7,7 +7,6 @@ from pathlib import Path
 from ledgermq.deploy.bundle import BrokerConf, values_in
 from ledgermq.deploy.confs import BROKER_CONF, METRICS_KEY, OPTION_KEYS, PROFILE_FILE, SCRAPE_FILE
 from ledgermq.deploy.folder import CHANGE_FILE
-from ledgermq.deploy.plan import GROUP
 from ledgermq.deploy.record import Change
 from ledgermq.tooling.errors import CommandError
 
@@ -37,9 +36,10 @@ def refuse_obstacles(folder: Path, survey: Survey) -> None:
                 f"The cluster refuses {folder / PROFILE_FILE}. {state.problem}\nWrite the"
                 " operator's present password into it."
             )
-    coming = [step.new for step in survey.steps]
+    coming = [step.new.host for step in survey.steps if step.new]
+    coming += [host for group in survey.new_groups for host in group.hosts]
     for machine in survey.unreachable:
-        if survey.is_empty or machine in coming:
+        if survey.is_empty or machine.host in coming:
             raise CommandError(
                 f"ssh cannot reach the new machine {machine.host}. If that address is wrong, give"
                 " `ledgermq init` the right ones."
@@ -57,7 +57,7 @@ def notes(wish: Wish, survey: Survey) -> Iterator[str]:
             if edit.name == BROKER_CONF:
                 yield from _kept(values_in(wish.bundles[host][edit.name]), values_in(edit.after))
             group, node = place_in_group(edit)
-            if node and group != GROUP:
+            if node and all(group != own.name for own in wish.plan.groups):
                 yield from _other_group(wish, group, BrokerConf(values_in(edit.after)), survey)
     for name, state in survey.groups.items() if not survey.is_empty else ():
         yield from (f"In {name}, {node} {trouble}." for node, trouble in state.troubles.items())

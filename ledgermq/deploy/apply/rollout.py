@@ -5,8 +5,10 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from ledgermq.deploy.confs import BROKER_CONF, CA_FILE, NAMESRV_CONF, SERVER_FILE
-from ledgermq.deploy.plan import GROUP, RAFT_PORT
+from ledgermq.deploy.bundle import CONFS
+from ledgermq.deploy.confs import CA_FILE, DASHBOARD_CONF, NAMESRV_CONF, SERVER_FILE
+from ledgermq.deploy.plan import GROUP, RAFT_PORT, Machine
+from ledgermq.deploy.service import unit_of
 from ledgermq.tooling.command_line import tell
 from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.waiting import wait_for
@@ -43,7 +45,7 @@ class Rollout:
     def __init__(self, wish: Wish, fleet: Fleet, watcher: Link, timeout_s: float) -> None:
         self._wish, self._fleet, self._watcher, self._timeout_s = wish, fleet, watcher, timeout_s
         self.short_s = min(timeout_s, _SHORT_S)
-        self._has_load = False
+        self._loaded: list[str] = []
         self.left: list[str] = []
 
     def survey(self, *, as_planned: bool = False) -> Survey:
@@ -51,15 +53,16 @@ class Rollout:
         return take_survey(self._wish, self._fleet, self._watcher, as_planned=as_planned)
 
     def start_load(self, survey: Survey) -> str:
-        """Start the load, unless it runs; return why messages do not flow, else ""."""
-        if self._has_load:
+        """Start the load where it does not run yet; return why messages do not flow, else ""."""
+        skipped = {*self._loaded, *(group.name for group in survey.new_groups)}
+        if not (groups := {n: state for n, state in survey.groups.items() if n not in skipped}):
             return ""
-        problem = "; ".join(each.problem for each in survey.groups.values() if each.problem)
-        name_servers = [each.machine.name_server for each in survey.machines]
+        problem = "; ".join(each.problem for each in groups.values() if each.problem)
+        serving = (m.machine for m in survey.machines if m.machine in self._wish.plan.machines)
         problem = problem or self._watcher.call(
-            watch.start_loads, list(survey.groups), name_servers, self.short_s
+            watch.start_loads, list(groups), [each.name_server for each in serving], self.short_s
         )
-        self._has_load = not problem
+        self._loaded += [] if problem else groups
         return problem
 
     def run(self, first: Survey) -> None:
@@ -68,9 +71,11 @@ class Rollout:
         Raises:
             CommandError: a server or a change of members has failed.
         """
-        self._place_certificates(first)
+        self._place_files(first)
+        self._stop_dashboards(first)
         self._start_stopped(first)
-        self.start_load(survey := self.survey())
+        if (problem := self.start_load(survey := self.survey())) and self._loaded:
+            raise CommandError(f"Messages do not flow in a new broker group: {problem}")
         if survey.steps:
             for step in survey.steps:
                 self._change_member(step, survey)
@@ -94,6 +99,7 @@ class Rollout:
                 service.confirm()
         for link in self._fleet.links.values():
             link.call(on_machine.place, [])
+            link.call(on_machine.remove_unused_copies)
             for folder in () if self.left else link.call(installer.remove_old):
                 tell(f"Removed {folder} on {link.host}.")
 
@@ -113,16 +119,15 @@ class Rollout:
         if problem := self._watcher.call(watch.flow_problem, self.short_s):
             raise CommandError(f"Messages no longer flow: {problem}")
 
-    def _place_certificates(self, survey: Survey) -> None:
-        for name in CA_FILE, SERVER_FILE:
-            getting = [each for each in survey.machines if name in each.certificates]
+    def _place_files(self, survey: Survey) -> None:
+        for name in *self._wish.copies, CA_FILE, SERVER_FILE:
+            getting = [each for each in survey.machines if name in each.files]
             for each in getting:
-                link = self._fleet.links[each.machine]
-                link.call(on_machine.place_certificate, name, each.certificates[name])
+                self._fleet.links[each.machine].call(on_machine.place_file, name, each.files[name])
             if getting:
                 tell(f"Installed {name} on {', '.join(each.machine.host for each in getting)}.")
-                time.sleep(_RELOAD_S)
-        if not self._has_load and any(each.certificates for each in survey.machines):
+                time.sleep(0 if name in self._wish.copies else _RELOAD_S)
+        if not self._loaded and any(each.files for each in survey.machines):
             self._await_leaders(survey)
 
     def _await_leaders(self, survey: Survey) -> None:
@@ -135,14 +140,22 @@ class Rollout:
         state = self._look(group)
         return state if state.leader and not state.troubles else None
 
+    def _stop_dashboards(self, survey: Survey) -> None:
+        for each in survey.machines:
+            if each.loses_dashboard:
+                tell(f"Stopping {unit_of(DASHBOARD_CONF)} on {each.machine.host} ...")
+                self._fleet.links[each.machine].call(on_machine.remove_dashboard)
+
     def _start_stopped(self, survey: Survey) -> None:
         """No majority counts on these servers, and some may only work together."""
         stopped = [pair for pair in self._restarts(survey, *_KINDS) if not pair[0].pid(pair[1])]
         for each in survey.machines:
-            if each.is_new:
+            if each.new:
+                # A server that has its file and is not enabled counts as one that must stay off.
                 link = self._fleet.links[each.machine]
-                link.call(on_machine.place, [edit for machine, edit in stopped if machine is each])
-                link.call(on_machine.enable)
+                link.call(on_machine.place, [])
+                link.call(on_machine.enable, [edit.name for edit in each.new])
+                link.call(on_machine.place, each.new)
         services = [self._service(*pair) for pair in stopped]
         for service in services:
             with service.on_trial():
@@ -160,21 +173,26 @@ class Rollout:
         group, node = place_in_group(broker.edit)
         state = self._look(group)
         if not state.leader:
-            return f"{state.problem}. The machines must reach each other's port {RAFT_PORT}", None
+            port = next((g.port(RAFT_PORT) for g in self._wish.plan.groups if g.name == group), 0)
+            return (
+                f"{state.problem}. The machines must reach each other's port {port or 'for Raft'}",
+                None,
+            )
         trouble = state.troubles.get(node, "") if node in state.voters else ""
         return trouble and f"{node} {trouble}", state.behind.get(node)
 
     def _change_member(self, step: Step, survey: Survey) -> None:
-        tell(f"Changing the members of {GROUP}: {step} ...")
-        add, remove = step.new.peer if step.new else None, step.old.node if step.old else None
+        group, new = step.group, step.new
+        tell(f"Changing the members of {group.name}: {step} ...")
+        add, remove = group.peer(new) if new else None, step.old.node if step.old else None
 
         def look() -> tuple[str, int | None]:
-            pending = self._watcher.call(watch.change_members, GROUP, add, remove)
-            return pending, self._look(GROUP).behind.get(step.new.node) if step.new else None
+            pending = self._watcher.call(watch.change_members, group.name, add, remove)
+            return pending, self._look(group.name).behind.get(new.node) if new else None
 
         for each in survey.machines:
             for edit in each.edits:
-                if each.machine == step.new and edit.name == BROKER_CONF:
+                if new and each.machine.host == new.host and edit.name == group.conf:
                     self._service(each, edit).wait(look)
                     return
         if wait_for(lambda: not look()[0] or None, self._timeout_s) is None:
@@ -183,15 +201,18 @@ class Rollout:
     def _retire(self, first: Survey) -> None:
         """Stop the machines that were members, and not those whose address was a mistake."""
         files = [edit.before or b"" for each in first.machines for edit in each.edits]
-        members = self.survey().members if self._wish.plan.former else []
-        for machine in self._wish.plan.former:
-            is_listed = any(machine.name_server.encode() in file for file in files)
-            if (
-                members
-                and machine.peer not in members
-                and (is_listed or machine.peer in first.members)
-            ):
-                self._fleet.retire(machine)
+        groups = self._wish.plan.groups
+        members = self.survey().members if any(group.former for group in groups) else {}
+        leaving: dict[str, tuple[Machine, list[str]]] = {}
+        for group in (group for group in groups if group.name in members):
+            for machine in group.former:
+                is_listed = any(machine.name_server.encode() in file for file in files)
+                was_member = is_listed or group.peer(machine) in first.members.get(group.name, ())
+                if was_member and group.peer(machine) not in members[group.name]:
+                    _, names = leaving.setdefault(machine.host, (machine, []))
+                    names += [*CONFS, DASHBOARD_CONF] if group.name == GROUP else [group.conf]
+        for machine, names in leaving.values():
+            self._fleet.retire(machine, names)
 
     def _restart_name_server(self, service: Service, machine: Differences, survey: Survey) -> None:
         others = (each for each in survey.machines if each is not machine)
@@ -229,7 +250,7 @@ class Rollout:
                 service.restart()
                 service.wait(look)
                 self._require_flow()
-                if service.edit.changes and self._has_load and not is_tried:
+                if service.edit.changes and self._loaded and not is_tried:
                     if self._look(group).leader != node:
                         self._try_as_leader(group, node)
                     is_tried = True

@@ -4,15 +4,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from ledgermq.deploy.bundle import BrokerConf, values_in
-from ledgermq.deploy.confs import BROKER_CONF, NAMESRV_CONF, kind_of
-from ledgermq.deploy.plan import GROUP, Machine
+from ledgermq.deploy.bundle import CONFS, BrokerConf, values_in
+from ledgermq.deploy.confs import BROKER_CONF, ETC, NAMESRV_CONF, kind_of
+from ledgermq.deploy.plan import Group, Machine
+from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.waiting import wait_for
 
 from . import on_machine, watch
 from .differences import Differences, place_in_group
-from .edits import edits_of
-from .facts import Facts, GroupState, Server
+from .edits import edits_of, loses_dashboard
+from .facts import Edit, Facts, GroupState, Server
 from .fleet import Fleet
 from .link import Link
 from .members import Step, entries_of, steps_of
@@ -28,20 +29,22 @@ class Survey:
 
     Attributes:
         groups: the broker groups that have a broker on these machines, by their names.
-        members: those of `init`'s group, as in dLegerPeers; none if it has no leader.
+        members: those of each group of the folder that has a leader, as in dLegerPeers.
         steps: the changes of these members.
+        new_groups: the groups of the folder for which no machine has a file yet.
     """
 
     machines: list[Differences]
     unreachable: list[Machine]
     groups: dict[str, GroupState]
-    members: list[str]
+    members: dict[str, list[str]]
     steps: list[Step]
+    new_groups: list[Group]
 
     @property
     def is_empty(self) -> bool:
         """Whether no machine has joined."""
-        return all(each.is_new for each in self.machines)
+        return not any(each.facts.servers.keys() & CONFS for each in self.machines)
 
     @property
     def is_upgrade(self) -> bool:
@@ -69,7 +72,7 @@ class Survey:
         for host, lines in self.by_host().items():
             yield f"{host}:" if lines else f"{host} matches the folder."
             yield from (f"  {line}" for line in lines)
-        yield from (f"Members of {GROUP}: {step}" for step in self.steps)
+        yield from (f"Members of {step.group.name}: {step}" for step in self.steps)
 
 
 def take_survey(wish: Wish, fleet: Fleet, watcher: Link, *, as_planned: bool = False) -> Survey:
@@ -78,28 +81,56 @@ def take_survey(wish: Wish, fleet: Fleet, watcher: Link, *, as_planned: bool = F
     Args:
         as_planned: give the files as they will be after the change of members.
     """
-    facts = fleet.survey()
+    facts, plan = fleet.survey(), wish.plan
     watcher.call(watch.use, serving_name_servers(facts))
-    planned = (edit for machine in facts for edit in edits_of(wish, machine, facts, []))
-    names = {group for group, node in map(place_in_group, planned) if node}
+    planned = [edit for machine in facts for edit in edits_of(wish, machine, facts, {})]
+    new = [g for g in plan.groups if not any(g.conf in each.files for each in facts.values())]
     runs = any(server.pid for each in facts.values() for server in each.servers.values())
-    groups = {name: _group(watcher, name, _LEADER_S * runs) for name in sorted(names)}
-    own = groups.get(GROUP, GroupState())
-    listed = entries_of(wish.plan, own.members)
-    steps = steps_of(wish.plan, listed, own.voters) if listed else []
+    groups = {
+        name: _group(watcher, name, _LEADER_S * (runs and all(g.name != name for g in new)))
+        for name in sorted({group for group, node in map(place_in_group, planned) if node})
+    }
+    members, steps = {}, []
+    for group in plan.groups:
+        state = groups.get(group.name, GroupState())
+        if group in new and group in plan.layout.groups:
+            _refuse_twin(group, state, planned)
+        if state.leader:
+            members[group.name] = entries_of(group, state.members)
+            steps += steps_of(group, members[group.name], state.voters)
     machines = []
     for machine, found in facts.items():
-        is_member = as_planned and listed and BROKER_CONF in found.files
-        future = [each.peer for each in wish.plan.machines] if is_member else listed
+        future = members | {
+            group.name: list(map(group.peer, group.machines))
+            for group in plan.groups
+            if as_planned and group.name in members and group.conf in found.files
+        }
         edits = edits_of(wish, machine, facts, future)
-        files = wish.bundles[machine.host]
-        broker = next((e.after for e in edits if e.name == BROKER_CONF), files[BROKER_CONF])
-        certificates = fleet.links[machine].call(
-            on_machine.new_certificates, machine.bundle, files, broker
+        files = _certificates(wish, machine, edits, fleet.links[machine]) | {
+            name: data
+            for name, data in wish.copies.items()
+            if name not in found.files and any(bytes(ETC / name) in edit.after for edit in edits)
+        }
+        version, loses = fleet.versions.get(machine, ""), loses_dashboard(plan, machine, found)
+        machines.append(Differences(machine, found, version, edits, files, loses))
+    return Survey(machines, fleet.unreachable, groups, members, steps, new)
+
+
+def _refuse_twin(group: Group, state: GroupState, edits: list[Edit]) -> None:
+    """Refuse a new broker group that would take the routes of one that was made by hand."""
+    others = (edit for edit in edits if edit.name != group.conf)
+    if state.is_registered or any(place_in_group(edit)[0] == group.name for edit in others):
+        raise CommandError(
+            f"The cluster has a broker group {group.name} that this folder has not made, and it"
+            f" stays as it is. Give `ledgermq init` --group {group.name}= to take that name out of"
+            " the folder. For a further group, choose another name."
         )
-        version = fleet.versions.get(machine, "")
-        machines.append(Differences(machine, found, version, edits, certificates))
-    return Survey(machines, fleet.unreachable, groups, listed, steps)
+
+
+def _certificates(wish: Wish, machine: Machine, edits: list[Edit], link: Link) -> dict[str, bytes]:
+    files, name = wish.bundles[machine.host], wish.plan.groups_at(machine.host)[0].conf
+    broker = next((edit.after for edit in edits if edit.name == name), files[BROKER_CONF])
+    return link.call(on_machine.new_certificates, machine.bundle, files, name, broker)
 
 
 def serving_name_servers(facts: Mapping[Machine, Facts]) -> list[str]:

@@ -4,10 +4,9 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-from ledgermq.deploy import placing, service
-from ledgermq.deploy.bundle import BrokerConf, values_in
-from ledgermq.deploy.confs import BROKER_CONF, ETC, INSTALL
-from ledgermq.deploy.service import DROP_IN, is_unit_of
+from ledgermq.deploy import drop_ins, placing, service
+from ledgermq.deploy.confs import ETC, INSTALL, home_of
+from ledgermq.deploy.service import is_unit_of
 from ledgermq.process import loaded
 
 from .installer import PACKAGES_IN
@@ -31,11 +30,10 @@ def state_of(unit: str) -> UnitState:
 def differing() -> tuple[dict[Path, bytes | None], list[Path]]:
     """Return the future content of the units to replace, None to remove one; and the edited ones.
 
-    The only drop-in among them is the one for the floating IP, which `join` has written.
+    The only drop-ins among them are those that follow from the configuration files.
     """
-    broker = ETC / BROKER_CONF
-    floating_ip = BrokerConf(values_in(broker.read_bytes() if broker.exists() else b"")).floating_ip
-    wanted: dict[Path, bytes | None] = {DROP_IN: None, **service.unit_files(floating_ip)}
+    confs = {path.name: path.read_bytes() for path in ETC.glob("[!.]*.conf")}
+    wanted = service.unit_files(confs, service.shipped_folder())
     shipped = INSTALL.parent.glob(f"{INSTALL.name}*/{PACKAGES_IN}/ledgermq/units/*")
     ours = {_without_ip(path.read_bytes()) for path in shipped}
     old, edited = {}, []
@@ -43,7 +41,8 @@ def differing() -> tuple[dict[Path, bytes | None], list[Path]]:
         present = path.read_bytes() if path.exists() else None
         if present == text:
             continue
-        if not path.is_symlink() and (present is None or _without_ip(present) in ours):
+        is_ours = present is None or path.name == drop_ins.FILE or _without_ip(present) in ours
+        if is_ours and not path.is_symlink():
             old[path] = text
         elif text:
             edited.append(path)
@@ -58,8 +57,8 @@ def update() -> None:
     """Replace the old units; their servers then count as not current."""
     for path, text in differing()[0].items():
         for name in (conf.name for conf in ETC.glob("[!.]*.conf")):
-            if is_unit_of(path.name, name):
-                loaded.forget(placing.home_of(name))
+            if is_unit_of(path, name):
+                loaded.forget(home_of(name))
         if text is None:
             path.unlink()
         else:

@@ -86,6 +86,7 @@ def look(name: str) -> GroupState:
     status = leader.status
     return GroupState(
         status.node,
+        is_registered=True,
         members=status.members,
         voters=sorted({status.node, *status.peers} - {*status.learners}),
         troubles=group.troubles(poll),
@@ -98,7 +99,9 @@ def _without_leader(name: str, errors: list[LedgerMQError]) -> GroupState:
         if isinstance(error, PeerError) and error.code == ResponseCode.NO_PERMISSION:
             return GroupState(problem=f"{name} says: {error.remark}", is_refused=True)
     cause = f": {errors[0]}" if errors else ""
-    return GroupState(problem=f"{name} has no leader that responds{cause}")
+    return GroupState(
+        problem=f"{name} has no leader that responds{cause}", is_registered=name in _groups
+    )
 
 
 def routed_groups(name_server: str, names: list[str]) -> list[str]:
@@ -131,29 +134,27 @@ def doctor() -> str:
 
 
 def start_loads(names: list[str], all_name_servers: list[str], timeout_s: float) -> str:
-    """Start a load on each broker group; if messages do not flow, return why, and start none."""
-    addresses = ";".join(all_name_servers)
-    try:
-        for cluster in {_group(name).cluster for name in names}:
-            with suppress(LedgerMQError):  # A name server may hide its list of topics.
-                remove_left_topics(addresses, _TOPIC, cluster)
-        topics = {}
-        for name in names:
-            leader, group = _leader(name), _group(name)
-            shape = _running.enter_context(own_topic(addresses, _TOPIC, group.cluster, name))
-            load = MeasuredLoad(group, leader, ";".join(_name_servers), shape)
-            _loads[name], topics[name] = _running.enter_context(load), shape.topic
-        if not (problem := flow_problem(timeout_s)):
-            _writable.update(
-                {n: topic for n, topic in topics.items() if _group(n).is_writable(topic)}
-            )
-    except LedgerMQError as e:
-        problem = str(e)
-    if problem:
-        _loads.clear()
-        _running.close()
-    for load in _loads.values():
-        load.record.calm_until_ns = time.monotonic_ns()
+    """Start a load on each of these groups; if messages do not flow, return why, and start none."""
+    addresses, topics = ";".join(all_name_servers), {}
+    with ExitStack() as started:
+        try:
+            for cluster in () if _loads else {_group(name).cluster for name in names}:
+                with suppress(LedgerMQError):  # A name server may hide its list of topics.
+                    remove_left_topics(addresses, _TOPIC, cluster)
+            for name in names:
+                leader, group = _leader(name), _group(name)
+                shape = started.enter_context(own_topic(addresses, _TOPIC, group.cluster, name))
+                load = MeasuredLoad(group, leader, ";".join(_name_servers), shape)
+                _loads[name], topics[name] = started.enter_context(load), shape.topic
+            if not (problem := flow_problem(timeout_s)):
+                _writable.update({n: t for n, t in topics.items() if _group(n).is_writable(t)})
+                _running.push(started.pop_all())
+        except LedgerMQError as e:
+            problem = str(e)
+    for name in topics:
+        _loads[name].record.calm_until_ns = time.monotonic_ns()
+        if problem:
+            del _loads[name]
     return problem
 
 

@@ -19,6 +19,7 @@ from ledgermq.base.config.properties import may_be_secret
 from ledgermq.base.config.values import Secret
 from ledgermq.base.release import OLDEST_PEER_VERSION
 from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.deploy import confs
 from ledgermq.deploy.apply import link, on_machine, package, patience, review
 from ledgermq.deploy.apply.differences import Differences
 from ledgermq.deploy.apply.edits import edits_of
@@ -59,9 +60,10 @@ def keys(text: str, name: str = "broker.conf") -> None:
 
 def differences(fleet: dict, number: int = 0, members=PEERS) -> Differences:
     wish = read_wish(PROD)
-    machine = wish.plan.machines[number]
-    facts = {each: fleet.get(each, Facts()) for each in wish.plan.machines}
-    return Differences(machine, facts[machine], "", edits_of(wish, machine, facts, members), {})
+    machine = wish.plan.all_machines[number]
+    facts = {each: fleet.get(each, Facts()) for each in wish.plan.all_machines}
+    edits = edits_of(wish, machine, facts, {"RaftNode00": members})
+    return Differences(machine, facts[machine], "", edits, {})
 
 
 def with_file(fleet: dict, more: str, applied: Applied | None = None, name="broker.conf") -> dict:
@@ -227,7 +229,7 @@ def test_a_disabled_server_stays_off(fleet):
 
 def steps(members: list[str], learners: str = "") -> list[str]:
     voters = {peer[:2] for peer in members} - {learners}
-    return [str(step) for step in steps_of(read_wish(PROD).plan, members, voters)]
+    return [str(step) for step in steps_of(read_wish(PROD).plan.groups[0], members, voters)]
 
 
 def test_the_steps_begin_at_the_clusters_members(run, fleet):
@@ -376,7 +378,7 @@ def test_the_members_come_from_the_leaders_status(run, fleet):
         "dLegerReachedAt": "n1-mq-1:20911",
         "dLegerUnreachable": "n2 at [fd00::2]:20911",
     }
-    found = entries_of(read_wish(PROD).plan, BrokerStatus(table).members)
+    found = entries_of(read_wish(PROD).plan.groups[0], BrokerStatus(table).members)
     assert found == [PEERS[0], "n1-mq-1:20911", "n2-[fd00::2]:20911", "n3-d:20911", "n9"]
 
 
@@ -391,7 +393,8 @@ def future_size(fleet: dict, number: int = 0) -> str | None:
     ("gib", "size"), [((9, 2, 9), "268435456"), ((9, 4, 9), None), ((2, None, 2), None)]
 )
 def test_a_group_without_any_store_gets_files_for_its_smallest_disk(fleet, gib, size):
-    empty = {m: Facts(disk_bytes=n and n << 30) for m, n in zip(fleet, gib, strict=True)}
+    stored = Facts(stores={"broker.conf": "/store"}, disk_bytes=2 << 30)
+    empty = {m: Facts(disk_bytes=n << 30) if n else stored for m, n in zip(fleet, gib, strict=True)}
     assert [future_size(empty, number) for number in range(3)] == [size] * 3
 
 
@@ -406,7 +409,7 @@ def test_a_machine_gets_the_size_of_its_group_whatever_its_disk(fleet, size):
 
 def test_later_bundles_have_the_size_that_apply_has_chosen(run, fleet):
     wish, small = read_wish(PROD), dict.fromkeys(fleet, Facts(disk_bytes=2 << 30))
-    write_file_sizes(PROD, wish.plan, Survey([differences(small)], [], {}, [], []).file_sizes)
+    write_file_sizes(PROD, wish.plan, Survey([differences(small)], [], {}, {}, [], []).file_sizes)
     assert read_wish(PROD).digest == wish.digest
     assert future_size(dict.fromkeys(fleet, Facts(disk_bytes=9 << 30))) is None  # all are new again
     run("init", "found", "--recover", "prod/n1.bundle")
@@ -415,8 +418,12 @@ def test_later_bundles_have_the_size_that_apply_has_chosen(run, fleet):
         assert values_in(unpack(Path(bundle))["broker.conf"])[SIZE_KEY] == "268435456"
 
 
-def test_a_machine_with_a_store_reports_no_disk(tmp_path, monkeypatch):
-    monkeypatch.setattr(on_machine.placing, "STATE", tmp_path)
-    assert on_machine._disk_bytes() > 0
-    (tmp_path / "broker/store/dledger-n0").mkdir(parents=True)
-    assert on_machine._disk_bytes() is None
+def test_a_store_is_found_with_its_file_and_without(tmp_path, monkeypatch):
+    monkeypatch.setattr(confs, "STATE", tmp_path)
+    data = str(tmp_path / "data")
+    assert on_machine._store("broker.conf", None, data) == ""
+    for store in tmp_path / "data/broker", tmp_path / "broker/store":
+        (store / "dledger-n0").mkdir(parents=True)
+        assert on_machine._store("broker.conf", None, data) == str(store)
+        assert on_machine._store("broker.conf", b"storePathRootDir=%b" % store, "") == str(store)
+    assert on_machine._store("broker.conf", b"storePathRootDir=%b/new" % tmp_path, data) == ""

@@ -193,6 +193,8 @@ class Machine:
         for name, path in places.items():
             for module in (join, placing):
                 patch.setattr(module, name, path, raising=False)
+        for module in (join, placing):
+            patch.setattr(module, "home_of", lambda name: self.state / Path(name).stem)
         user = pwd.struct_passwd(("ledgermq", "", os.getuid(), os.getgid(), "", "/", ""))
         patch.setattr(os, "geteuid", lambda: 0)
         patch.setattr(fit, "is_own_ip", HOSTS[0].__eq__)
@@ -433,7 +435,9 @@ def test_a_link_into_a_home_folder_is_hidden_too(tmp_path):
 
 
 def test_the_drop_in_has_the_floating_ip():
-    units = {path.name: text for path, text in service.unit_files("10.0.0.9").items()}
+    conf = b"groupAddressCommand=/opt/ledgermq/bin/mqaddress ip 10.0.0.9"
+    found = service.unit_files({"broker.conf": conf}, service.shipped_folder())
+    units = {path.name: text for path, text in found.items() if text}
     assert b"mqaddress ip 10.0.0.9 down" in units.pop("floating-ip.conf")
     assert units.keys() == {path.name for path in ROOT.glob("deploy/*.service")}
 
