@@ -44,8 +44,8 @@ Then restart the proxies, the brokers and the name servers, one at a time (docs/
 @click.option("--dry-run", is_flag=True, help="Only show the differences, and check the files.")
 @click.option(
     "--package", "given", metavar="PATH", type=click.Path(exists=True, path_type=Path),
-    help="A wheel of this release, or a folder with it and all wheels that it needs. By default the"
-    " machines build this release from its source.",
+    help="A wheel of this release, or a folder with it, all wheels that it needs, and perhaps a"
+    " standalone Python. By default the machines build this release from its source.",
 )  # fmt: skip
 @click.option(
     "--allow-pure", "allows_pure", is_flag=True,
@@ -76,7 +76,7 @@ def apply(
     wish, package, profile = read_wish(folder), Package(given), operator_profile(folder)
     try:
         with Fleet(wish) as fleet:
-            fleet.connect()
+            fleet.connect(package.python)
             try:
                 fleet.install(package, allows_pure=allows_pure)
                 watcher = _watcher(folder, wish, fleet)

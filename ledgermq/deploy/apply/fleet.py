@@ -4,6 +4,7 @@ import base64
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 from typing import Final
 
 from ledgermq import __version__
@@ -20,6 +21,7 @@ from .facts import Facts
 from .installer import PACKAGES, Installation, Shelf
 from .link import Link, LostError, Password, UnreachableError
 from .package import Package, order_of
+from .standalone import Standalone
 from .wish import Wish
 
 _PART_BYTES: Final = 1 << 19
@@ -46,19 +48,19 @@ class Fleet(ExitStack):
         """The machines without a connection."""
         return [each for each in self._wish.plan.all_machines if each not in self.links]
 
-    def connect(self) -> None:
+    def connect(self, python: Standalone | None) -> None:
         """Connect and lock the machines in their order, so two runs cannot share them."""
         for machine in self._wish.plan.all_machines:
             with suppress(UnreachableError):
-                self.links[machine], self._shelves[machine] = self._open(machine)
+                self.links[machine], self._shelves[machine] = self._open(machine, python)
                 if current := self._shelves[machine].current:
                     self.versions[machine] = current.version
                     _refuse_version(machine, current.version)
         if not self.links:
             raise CommandError("ssh reaches no machine. Check that `ssh HOST true` works.")
 
-    def _open(self, machine: Machine) -> tuple[Link, Shelf]:
-        link = self.enter_context(closing(Link(machine.host)))
+    def _open(self, machine: Machine, python: Standalone | None = None) -> tuple[Link, Shelf]:
+        link = self.enter_context(closing(Link(machine.host, python)))
         link.open(self._password)
         return link, link.call(installer.begin)
 
@@ -100,6 +102,7 @@ class Fleet(ExitStack):
             each
             for each in (shelf.current, *shelf.staged)
             if each and each.runs and each.build == package.build and {*each.extras} >= {*extras}
+            if not package.python or package.python.name in Path(each.python).parts
         ]
         found = max(fitting, key=lambda each: each.is_compiled, default=None)
         if not found or (not found.is_compiled and package.may_be_compiled(shelf.can_compile)):

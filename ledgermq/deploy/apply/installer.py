@@ -34,11 +34,22 @@ PACKAGES: Final = (
 LINK: Final = Path("/opt/ledgermq")
 # Since Python 3.15, lib64 may be a folder of its own.
 PACKAGES_IN: Final = "lib*/python*/site-packages"
+# The prefix of a folder in /opt with a Python that `--package` has brought.
+PYTHONS: Final = "ledgermq-python-"
+# It fails in a Python that is too old, or that the units hide from the services.
+PROBE: Final = (
+    "import os, sys; real = os.path.realpath;"
+    ' hidden = tuple(real(each) + "/" for each in ("/home", "/root", "/run/user"));'
+    " sys.version_info >= (3, 14) or sys.exit(1);"
+    ' any((real(p) + "/").startswith(hidden) for p in (sys.executable, sys.base_prefix))'
+    " and sys.exit(1)"
+)
 # In an installation of ours: one of two marks, and the link to the one before it.
 _PARTIAL, _COMPLETE = "partial", "complete"
 PREVIOUS: Final = "previous"
 # An operator's own links to the commands of an installation are in these folders.
 _COMMANDS: Final = tuple(map(Path, ("/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin")))
+_UPLOAD: Final = ".ledgermq-upload-"
 _PROCESSES: Final = Path("/proc")
 _LOCK: Final = Path("/run/ledgermq-apply.lock")
 # The agent gets _END_S to remove its topic, and the next connection waits for that.
@@ -46,6 +57,7 @@ _END_S, _LOCK_S, _LAST_LINES = 12, 15, 12
 
 _children: list[subprocess.Popen[bytes]] = []
 _uploads: list[Path] = []
+_locks: list[int] = []
 
 
 class RefusalError(Exception):
@@ -60,6 +72,7 @@ class Installation(NamedTuple):
     build: str
     is_compiled: bool
     extras: list[str]
+    python: str
     runs: bool = True
 
 
@@ -93,14 +106,15 @@ def _installation(folder: Path) -> Installation | None:
     is_compiled = any(package.glob("compiled/*.so"))
     version = info.stem.partition("-")[2]
     extras = extras_in((info / "METADATA").read_text("utf-8"), set(by_name))
-    return Installation(str(folder), version, build_of(package), is_compiled, extras)
+    python = str((folder / "bin/python").resolve())
+    return Installation(str(folder), version, build_of(package), is_compiled, extras, python)
 
 
 def _tried(folder: Path) -> Installation | None:
     """An upgrade of the system may have removed an installation's Python, or replaced it."""
     if found := _installation(folder):
         try:
-            _run([str(folder / "bin/python"), "-P", "-c", "import ledgermq"], "")
+            _run([str(folder / "bin/python"), "-P", "-c", f"{PROBE}; import ledgermq"], "")
         except RefusalError, OSError:
             return found._replace(runs=False)
     return found
@@ -135,6 +149,7 @@ def begin() -> Shelf:
                 f" lost, that takes {SILENCE_S} s."
             )
         time.sleep(0.2)
+    _locks.append(lock)
     staged = (_tried(each) for each in _folders() if (each / _COMPLETE).exists())
     headers = Path(sysconfig.get_path("include"), "Python.h"), Path("/usr/include/zlib.h")
     authorities = Path("/etc/ledgermq/ca.pem")
@@ -156,7 +171,7 @@ def _takes(lock: int) -> bool:
 def upload(part: str) -> None:
     """Append to the tar file for `install`; `part` is in Base64."""
     if not _uploads:
-        _uploads.append(Path(tempfile.mkdtemp(prefix=".ledgermq-upload-", dir=LINK.parent)))
+        _uploads.append(Path(tempfile.mkdtemp(prefix=_UPLOAD, dir=LINK.parent)))
     with (_uploads[0] / "upload.tar").open("ab") as file:
         file.write(base64.b64decode(part))
 
@@ -239,6 +254,14 @@ def remove_old() -> list[str]:
     return list(map(str, old))
 
 
+def _remove_unused_pythons() -> None:
+    """Remove those that `--package` has brought for installations that no longer exist."""
+    for folder in LINK.parent.glob(f"{PYTHONS}*"):
+        if not (_is_linked(folder) or _may_run(folder)):
+            # A later run must not find a part of it.
+            shutil.rmtree(folder.rename(tempfile.mkdtemp(prefix=_UPLOAD, dir=LINK.parent)))
+
+
 def _is_linked(folder: Path) -> bool:
     """Whether a link outside a folder of /opt leads into it.
 
@@ -255,9 +278,9 @@ def _is_linked(folder: Path) -> bool:
 
 
 def _may_run(folder: Path) -> bool:
-    """Whether a process maps or names a file of a folder, or works in it, or may do so."""
+    """Whether another process maps or names a file of a folder, or works in it, or may do so."""
     name = b"/%b/" % os.fsencode(folder.name)
-    for process in _PROCESSES.glob("[0-9]*"):
+    for process in set(_PROCESSES.glob("[0-9]*")) - {_PROCESSES / str(os.getpid())}:
         command = b"python"
         try:
             command = (process / "cmdline").read_bytes()
@@ -284,8 +307,12 @@ def _end() -> NoReturn:
                 os.killpg(child.pid, signal.SIGTERM)
                 child.wait(_END_S)
             child.kill()
+            child.wait()
     for folder in _uploads:
         shutil.rmtree(folder, ignore_errors=True)
+    with suppress(OSError):
+        if _locks:
+            _remove_unused_pythons()
     os._exit(0)
 
 

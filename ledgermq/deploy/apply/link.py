@@ -20,7 +20,8 @@ from ledgermq.tooling.command_line import tell
 from ledgermq.tooling.errors import CommandError
 
 from . import installer
-from .installer import LINK, REPLY
+from .installer import LINK, PROBE, REPLY
+from .standalone import Standalone
 
 # The longest call compiles the C extensions.
 _CALL_S, _BEAT_S, _CLOSE_S = 1800, 5, 20
@@ -29,12 +30,31 @@ _PYTHONS: Final = f"{LINK}/bin/python /usr/bin/python3.1[4-9] /usr/local/bin/pyt
 _LOADER: Final = (
     f'import json, sys; print("\\n{REPLY}[]", flush=True); exec(json.loads(sys.stdin.readline()))'
 )
-_AS_ROOT: Final = (
-    f"for p in {_PYTHONS}; do"
-    ' "$p" -c "import sys; sys.exit(sys.version_info < (3, 14))" 2>/dev/null'
-    f' && exec "$p" -I -c {shlex.quote(_LOADER)}; done;'
-    f" echo {shlex.quote(f'Python 3.14 or newer is missing. {PYTHON_ADVICE}')} >&2"
+_RUN: Final = (
+    f'run() {{ "$1" -I -c {shlex.quote(PROBE)} 2>/dev/null'
+    f' && exec "$1" -I -c {shlex.quote(_LOADER)}; }}'
 )
+_MISSING: Final = (
+    "It has no Python 3.14 or newer outside the home folders, which the services cannot see. Put a"
+    " standalone Python into the folder of --package (docs/reference/deployment.md), or install"
+    f" one. {PYTHON_ADVICE}"
+)
+_AS_ROOT: Final = (
+    f'{_RUN}; for p in {_PYTHONS}; do run "$p"; done; echo {shlex.quote(_MISSING)} >&2'
+)
+# The reply by which a machine asks for the standalone Python, which follows its size in bytes.
+_SEND: Final = "python"
+_UNPACK: Final = "; ".join((
+    _RUN, 'run "$1/bin/python3"', "umask 022", 'mkdir -p "${1%/*}"',
+    'new=$(mktemp -d "${1%/*}/.ledgermq-upload-XXXXXX") || exit',
+    """trap 'rm -rf "$new"' EXIT""", "trap exit HUP PIPE TERM",
+    f"printf '\\n{REPLY}{_SEND}\\n'", "read -r size",
+    'head -c "$size" | tar -xzC "$new" --no-same-owner --strip-components=1'
+    f' && chmod -R a+rX,go-w "$new" && "$new/bin/python3" -I -c {shlex.quote(PROBE)}'
+    ' && sync -f "$new" && rm -rf "$1" && mv -T "$new" "$1" && run "$1/bin/python3"',
+    'echo "The Python of --package does not run from $1. It must be 3.14 or newer, for this system'
+    ' and CPU, and the machine needs tar and gzip." >&2',
+))  # fmt: skip
 _LOGIN: Final = f'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -S -p {_PROMPT} -- "$@"; fi'
 _SSH: Final = ("ssh", "-T", "-o", "ServerAliveInterval=10")
 # The time to connect through a proxy includes the login there, perhaps with a passphrase.
@@ -83,14 +103,15 @@ def _connect_limit(host: str) -> list[str]:
 
 
 class Link:
-    """The connection to a machine; `open` it first."""
+    """The connection to a machine, with its own Python unless one is given; `open` it first."""
 
-    def __init__(self, host: str) -> None:
-        self.host = host
+    def __init__(self, host: str, python: Standalone | None = None) -> None:
+        self.host, self._python = host, python
         # Replies and prompts; None marks the end of an output.
         self._lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()
         self._writing, self._is_closed = threading.Lock(), threading.Event()
-        remote = shlex.join(["sh", "-c", _LOGIN, "sh", "sh", "-c", _AS_ROOT])
+        script = [_UNPACK, "sh", str(LINK.with_name(python.name))] if python else [_AS_ROOT]
+        remote = shlex.join(["sh", "-c", _LOGIN, "sh", "sh", "-c", *script])
         try:
             self._ssh = subprocess.Popen(
                 [*_SSH, *_connect_limit(host), "--", host, remote],
@@ -111,9 +132,13 @@ class Link:
         """
         was_asked = False
         try:
-            while self._next() == _PROMPT:
+            while (line := self._next()) == _PROMPT:
                 self._write(password.get(self.host, was_refused=was_asked))
                 was_asked = True
+            if line == _SEND and self._python:
+                tell(f"Copying {self._python.path.name} to {self.host} ...")
+                self._write(str(len(self._python.archive)), self._python.archive)
+                self._next()
         except LostError as e:
             if self._ssh.wait() == 255:
                 raise UnreachableError(f"ssh cannot reach {self.host}.") from e
@@ -154,10 +179,10 @@ class Link:
             f"The connection to {self.host} has ended. Run the same command again to continue."
         )
 
-    def _write(self, line: str) -> None:
+    def _write(self, line: str, data: bytes = b"") -> None:
         assert self._ssh.stdin
         with self._writing, suppress(OSError, ValueError):  # `_next` reports the end
-            self._ssh.stdin.write(f"{line}\n".encode())
+            self._ssh.stdin.write(f"{line}\n".encode() + data)
             self._ssh.stdin.flush()
 
     def _beat(self) -> None:

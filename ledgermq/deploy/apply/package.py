@@ -17,6 +17,7 @@ from ledgermq.deploy.service import shipped_folder
 from ledgermq.tooling.errors import BadInputError
 
 from .installer import build_of, extras_in
+from .standalone import standalone_in
 
 _PACKAGE: Final = Path(ledgermq.__file__).parent
 # A wheel has the files for its own build in the package, and a checkout has them at its top.
@@ -52,6 +53,7 @@ class Package:
 
     def __init__(self, given: Path | None) -> None:
         self.given, self.build = given, build_of(_PACKAGE)
+        self.python = standalone_in(given) if given and given.is_dir() else None
         # A machine that has this release installs nothing, so it would not notice other code.
         if given and given.name != f"ledgermq-{__version__}.tar.gz":
             paths = given.glob("*.whl") if given.is_dir() else [given]

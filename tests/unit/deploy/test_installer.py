@@ -2,12 +2,15 @@
 
 import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from ledgermq.deploy import service
 from ledgermq.deploy.apply import installer, link, units
+from ledgermq.deploy.apply.standalone import standalone_in
 from ledgermq.tooling.errors import CommandError
 
 
@@ -124,3 +127,56 @@ def test_the_users_own_limit_for_a_connection_stays(tmp_path, monkeypatch, lines
     (tmp_path / "ssh").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert link._connect_limit("machine")[1:] == limit
+
+
+@pytest.mark.parametrize(("prefix", "code"), [("/usr", 0), ("/homer", 0), ("/home/a/.local", 1)])
+def test_a_python_in_a_home_folder_does_not_count(prefix, code):
+    program = f"import sys; sys.executable = '/usr/bin/none'; sys.base_prefix = {prefix!r}"
+    command = [sys.executable, "-IS", "-c", f"{program}; {installer.PROBE}"]
+    assert subprocess.run(command, check=False).returncode == code
+
+
+def standalone(folder: Path, script: str) -> Path:
+    (python := folder / "cpython-3.14.1-linux/bin/python3").parent.mkdir(parents=True)
+    python.write_text(f"#!/bin/sh\n{script}\n")
+    python.chmod(0o700)
+    return python
+
+
+def test_a_folder_has_at_most_one_python_whose_name_follows_its_content(tmp_path):
+    assert standalone_in(tmp_path) is None
+    python = standalone(tmp_path, "")
+    name = standalone_in(tmp_path).name
+    (tmp_path / "cpython-3.14-linux").symlink_to("cpython-3.14.1-linux")
+    python.with_name("__pycache__").mkdir()
+    python.with_name("__pycache__").joinpath("a.pyc").touch()
+    assert standalone_in(tmp_path).name == name
+    python.write_text("other")
+    assert standalone_in(tmp_path).name != name
+    (tmp_path / "cpython-3.15.0.tar.gz").touch()
+    with pytest.raises(CommandError, match="Keep one Python"):
+        standalone_in(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("script", "cut", "runs"), [("echo ran", 0, 1), ("exit 1", 0, 0), ("", 90, 0)]
+)
+def test_only_a_whole_python_that_runs_stays_on_the_machine(tmp_path, script, cut, runs):
+    standalone(tmp_path, script)
+    archive, place = standalone_in(tmp_path).archive, tmp_path / "opt/ledgermq-python-1"
+    sent = b"%d\n%b" % (len(archive), archive[: len(archive) - cut])
+    command = ["sh", "-c", link._UNPACK, "sh", place]
+    done = subprocess.run(command, input=sent, capture_output=True, check=False)
+    assert list(place.parent.iterdir()) == [place] * runs
+    assert (b"does not run" in done.stderr) != runs
+    if runs:
+        assert (place / "bin/python3").stat().st_mode & 0o777 == 0o755
+        assert subprocess.check_output(command, input=b"") == b"ran\nran\n"
+
+
+def test_a_python_stays_while_an_installation_uses_it(opt, oldest):
+    for name in "used", "unused":
+        (opt / f"ledgermq-python-{name}/bin").mkdir(parents=True)
+    (oldest / "bin/python3.14").symlink_to(opt / "ledgermq-python-used/bin/python3.14")
+    installer._remove_unused_pythons()
+    assert [path.name for path in opt.glob("*-[pu]*")] == ["ledgermq-python-used"]
