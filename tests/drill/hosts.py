@@ -89,7 +89,7 @@ class Lan:
             folder.mkdir(parents=True)
         layers = f"lowerdir=/,upperdir={own},workdir={work}"
         run("mount", "-t", "overlay", name, "-o", layers, root)
-        self._undo.callback(run, "umount", root)
+        self._undo.callback(run, "umount", "--recursive", root)
         for units in (root / "etc/systemd/system", root / "lib/systemd/system"):
             for wants in units.glob("*.wants"):
                 shutil.rmtree(wants)

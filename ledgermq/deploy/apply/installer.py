@@ -58,6 +58,7 @@ _END_S, _LOCK_S, _LAST_LINES = 12, 15, 12
 _children: list[subprocess.Popen[bytes]] = []
 _uploads: list[Path] = []
 _locks: list[int] = []
+_ending = threading.RLock()
 
 
 class RefusalError(Exception):
@@ -301,13 +302,13 @@ def retire(units: list[str]) -> None:
 
 
 def _end() -> NoReturn:
+    _ending.acquire()  # A second thread must not exit while this one removes files.
     for child in _children:
         if child.poll() is None:
             with suppress(OSError, subprocess.TimeoutExpired):
                 os.killpg(child.pid, signal.SIGTERM)
                 child.wait(_END_S)
             child.kill()
-            child.wait()
     for folder in _uploads:
         shutil.rmtree(folder, ignore_errors=True)
     with suppress(OSError):

@@ -27,6 +27,8 @@ MARKS = [
 
 OPERATOR, *MACHINES, NEW = (f"192.168.0.{n}" for n in range(10, 15))
 JAVA_VERSION = "5.3.3"
+# All hosts have mounted this folder.
+SHARED = "/srv/shared"
 UNITS = "ledgermq-namesrv ledgermq-broker@broker ledgermq-proxy"
 SERVE_SSH = """
 useradd --create-home --password '*' admin
@@ -122,7 +124,7 @@ class Site:
 
 def build_wheel(source: Path, folder: Path, *more: str) -> None:
     """Build a wheel without a compiler, and fetch those that it needs."""
-    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "-w", folder, f"{source}[dashboard]"]
+    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "-w", folder, f"{source}[dashboard,s3]"]
     env = os.environ | {"HATCH_BUILD_NO_HOOKS": "true"}
     subprocess.run([*pip, *more], check=True, timeout=300, env=env)
 
@@ -151,9 +153,12 @@ def site(wheels: Path, tmp_path: Path) -> Iterator[Site]:
         (root / "srv/ledgermq").mkdir(parents=True)
         shutil.copytree(wheels, root / "wheels")
         (root / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /wheels\n")
+        run("mount", "--mkdir", "--bind", shared, root / SHARED.lstrip("/"))
         for name in ("key", "key.pub"):
             shutil.copy(wheels / name, root / "srv")
 
+    (shared := tmp_path / "shared").mkdir()
+    shared.chmod(0o777)
     lan = Lan(tmp_path, {}, prepare)
     try:
         opened = Site(lan)
