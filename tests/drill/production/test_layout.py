@@ -72,7 +72,8 @@ def dashboard_page(site: Site, address: str) -> str:
 def test_the_folder_describes_the_whole_cluster(site):
     for address in *MACHINES, NEW:
         empty_machine(site, address)
-    options = f"--data-dir /data --dashboard {MACHINES[2]} --group RaftNode01={MACHINES[1]},{MACHINES[2]},{NEW}"
+    hosts = ",".join([*MACHINES[1:], NEW])
+    options = f"--data-dir /data --dashboard {MACHINES[2]} --group RaftNode01={hosts}"
     site.type(f"ledgermq init prod {' '.join(MACHINES)} {options}")
     archive = set_up_archive(site)
     assert "Put a standalone Python into" in site.apply(fails=True)
