@@ -143,7 +143,7 @@ def _managed(wish: Wish, machine: Machine, name: str, group: Group | None) -> Va
         is_ours = machine.host == plan.layout.dashboard
         return {PROFILE_VARIABLE: wish.dashboard_profile} if is_ours else {}
     of_init = values_in(confs(plan, plan.machines[0])[f"{kind}.conf"].encode())
-    chosen = plan.chosen - set(() if name == BROKER_CONF else ADDRESS_KEYS)
+    chosen = plan.chosen - set(() if group and name == BROKER_CONF else ADDRESS_KEYS)
     values = {key: of_init.get(key) for key in sorted(chosen)} | dict(wish.settings[kind])
     nodes = set(re.split(r"[;,\s]+", values.get(_PREFERRED) or ""))
     if group and name != BROKER_CONF and not nodes <= {each.node for each in group.machines}:
@@ -182,7 +182,9 @@ def _new_file(
     """
     fresh, kind = confs(plan, machine)[name], kind_of(name)
     source = name if any(name in facts.files for facts in fleet.values()) else f"{kind}.conf"
-    if not (having := [each for each, facts in fleet.items() if source in facts.files]):
+    # A machine of a further group may have a broker.conf of a group that was made by hand.
+    models = plan.machines if source in CONFS else fleet
+    if not (having := [each for each in models if source in fleet.get(each, Facts()).files]):
         return rewrite(fresh, {PEERS: None}), Applied()
     model = max(having, key=lambda each: fleet[each].servers.get(source, Server()).is_current)
     file = fleet[model].files[source]

@@ -56,6 +56,7 @@ _LOCK: Final = Path("/run/ledgermq-apply.lock")
 _END_S, _LOCK_S, _LAST_LINES = 12, 15, 12
 
 _children: list[subprocess.Popen[bytes]] = []
+_agents: list[subprocess.Popen[bytes]] = []
 _uploads: list[Path] = []
 _locks: list[int] = []
 _ending = threading.RLock()
@@ -228,10 +229,10 @@ def _run(command: list[str], advice: str, folder: Path = Path("/")) -> None:
 def enter(folder: str) -> None:
     """Start the agent of an installation."""
     command = [f"{folder}/bin/python", "-I", "-m", "ledgermq.deploy.apply.agent"]
-    _children.append(
-        subprocess.Popen(command, cwd="/", stdin=subprocess.PIPE, start_new_session=True)
-    )
-    threading.Thread(target=lambda: (_children[-1].wait(), _end()), daemon=True).start()
+    agent = subprocess.Popen(command, cwd="/", stdin=subprocess.PIPE, start_new_session=True)
+    _children.append(agent)
+    _agents.append(agent)
+    threading.Thread(target=lambda: (agent.wait(), _end()), daemon=True).start()
 
 
 def discard(folder: str) -> None:
@@ -322,7 +323,7 @@ def _serve(requests: queue.SimpleQueue[str]) -> None:
         module, name, arguments = json.loads(line)
         try:
             if module != "installer":
-                agent = _children[-1].stdin
+                agent = _agents[-1].stdin
                 assert agent
                 agent.write(line.encode())
                 agent.flush()

@@ -16,7 +16,7 @@ from ledgermq.client.profile import read_profile
 from ledgermq.deploy import confs, drop_ins, placing, service
 from ledgermq.deploy.apply import package, survey
 from ledgermq.deploy.apply.edits import loses_dashboard
-from ledgermq.deploy.apply.facts import Facts, GroupState
+from ledgermq.deploy.apply.facts import Facts, GroupState, Server
 from ledgermq.deploy.apply.members import steps_of
 from ledgermq.deploy.apply.wish import read_wish
 from ledgermq.deploy.bundle import values_in
@@ -213,6 +213,15 @@ def test_a_group_that_was_made_by_hand_gets_no_twin(run, fleet):
     for state, machines in (GroupState(), by_hand), (GroupState(is_registered=True), fleet):
         with pytest.raises(CommandError, match="stays as it is"):
             survey._refuse_twin(group, state, differences(machines).edits)
+
+
+def test_a_group_made_by_hand_on_another_machine_is_not_taken_for_the_first(run, fleet):
+    run("init", "prod", *HOSTS[:2], "new", "--group=RaftNode01=d,e,f", "--group-address=lb:1")
+    other = read_wish(PROD).plan.all_machines[3]
+    fleet = {m: replace(f, servers=dict.fromkeys(f.servers, Server(1))) for m, f in fleet.items()}
+    fleet[other] = Facts({"broker.conf": Server(1, True)}, {"broker.conf": b"brokerName=Mine\n"})
+    assert future(fleet, 3)["broker.conf"] == {"brokerName": "Mine"}
+    assert future(fleet, 2)["broker.conf"]["brokerName"] == "RaftNode00"
 
 
 def test_a_lost_folder_gets_its_layout_back(run, fleet):
