@@ -35,6 +35,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.client.arguments import to_seconds
 from ledgermq.client.profile import profile_ignored
 from ledgermq.client.routing.nameservers import TEST_CLUSTERS
+from ledgermq.client.sync.loop_thread import LoopThread
 from ledgermq.errors import InvalidArgument, WrongType
 from ledgermq.local import Cluster as Processes
 from ledgermq.local import Node, TrialError
@@ -500,8 +501,11 @@ def drain_outbox(
     work = partial(_drain_outbox, sender._client, timeout_s)
     if sender._thread is not None:
         return sender._call(work)
-    with ThreadPoolExecutor(1) as threads:  # this thread may have an event loop
-        return threads.submit(lambda: asyncio.run(work())).result()
+    thread = LoopThread("drain_outbox")  # `start` would refuse a database in memory
+    try:
+        return thread.call(work)
+    finally:
+        thread.stop()
 
 
 async def _drain_outbox(sender: OutboxSender, timeout_s: float) -> int:
