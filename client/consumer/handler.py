@@ -20,7 +20,7 @@ _GENERATOR_REFUSED = "a handler with `yield`, whose body a call does not run", "
 # Upstream's maxReconsumeTimes: after so many failures a message goes to %DLQ%group.
 MAX_RETRIES = 16
 
-Handler = Callable[[MessageExt], Awaitable[object] | object]
+type Handler[V = Any] = Callable[[MessageExt[V]], Awaitable[object] | object]
 # The argument of a handler's function.
 Subject = MessageExt | list[MessageExt]
 

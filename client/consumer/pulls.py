@@ -34,10 +34,10 @@ _CHANGING_FIELDS = "queueOffset", "commitOffset", "sysFlag"
 # How long after the end of its suspension the response to a pull may arrive.
 _GRACE_MS = 15_000
 
-Deserializer = Callable[[bytes], Any]
+type Deserializer[V = Any] = Callable[[bytes], V]
 
 
-class Pulled(NamedTuple):
+class Pulled[V = Any](NamedTuple):
     """The result of `PullConsumer.read`; a tuple of its attributes.
 
     Example:
@@ -54,7 +54,7 @@ class Pulled(NamedTuple):
         max_offset: the offset that the next message will get.
     """
 
-    messages: list[MessageExt]
+    messages: list[MessageExt[V]]
     next_offset: int
     moved: bool
     suggested_id: int

@@ -2,7 +2,7 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from typing import Self, override
+from typing import Any, Self, override
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.client.arguments import (
@@ -32,7 +32,7 @@ PULL_BATCH = 32
 _PAUSE_MS = 50
 
 
-class QueueReads(ABC):
+class QueueReads[V = Any](ABC):
     """The calls about single queues that a `Reader` and a `PullConsumer` have."""
 
     def __init__(self, instance: Instance, calls: QueueCalls, timeout_ms: int) -> None:
@@ -78,7 +78,7 @@ class QueueReads(ABC):
         timeout: Seconds = 0.0,
         tags: str = "*",
         sql: str | None = None,
-    ) -> Pulled:
+    ) -> Pulled[V]:
         """Read any queue from any offset; committed offsets are not changed.
 
         It passes all stored messages that do not match, so an empty result is the queue's end.

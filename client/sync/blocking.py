@@ -9,6 +9,7 @@ from typing import (
     Concatenate,
     Protocol,
     Self,
+    get_origin,
 )
 
 from ledgermq.client.errors import ClientClosed
@@ -138,6 +139,7 @@ def constructor_of[**P, C: _Client](
     kind: Callable[P, C],
 ) -> Callable[[Callable[[Any, C], None]], Callable[Concatenate[Any, P], None]]:
     """Give a constructor the arguments of the asyncio class `kind`, from which it gets a client."""
+    kind = get_origin(kind) or kind  # `Consumer[V]` is only for type checkers
 
     def decorate(init: Callable[[Any, C], None]) -> Callable[Concatenate[Any, P], None]:
         def construct(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> None:

@@ -3,6 +3,7 @@
 import functools
 import sys
 from types import TracebackType
+from typing import Any
 
 from ledgermq.client.consumer import push_consumer
 from ledgermq.client.consumer.handlers.loop_exit import Outcome
@@ -13,7 +14,7 @@ from .handler_client import HandlerClient
 from .message_loop import MessageLoop
 
 
-class Consumer(HandlerClient[push_consumer.Consumer]):
+class Consumer[V = Any](HandlerClient[push_consumer.Consumer[V], V]):
     """The blocking twin of `ledgermq.Consumer`, with the same arguments.
 
     Example:
@@ -24,8 +25,8 @@ class Consumer(HandlerClient[push_consumer.Consumer]):
     Several threads may iterate over one consumer; `run` calls a function in threads of its own.
     """
 
-    @constructor_of(push_consumer.Consumer)
-    def __init__(self, client: push_consumer.Consumer) -> None:
+    @constructor_of(push_consumer.Consumer[V])
+    def __init__(self, client: push_consumer.Consumer[V]) -> None:
         super().__init__(client, f'sync.Consumer "{client.group}"')
 
     seek = blocking(push_consumer.Consumer.seek)
@@ -36,7 +37,7 @@ class Consumer(HandlerClient[push_consumer.Consumer]):
         self._handoff.flush()
         return self._client.stats
 
-    def __iter__(self) -> MessageLoop:
+    def __iter__(self) -> MessageLoop[V]:
         return MessageLoop(self._handoff, sys._getframe(1).f_code)
 
     def __exit__(

@@ -16,14 +16,16 @@ from .message import MessageExt
 from .message_loop import Handoff
 
 
-class HandlerClient[C: push_consumer.Consumer | simple_consumer.SimpleConsumer](BlockingClient[C]):
+class HandlerClient[C: push_consumer.Consumer | simple_consumer.SimpleConsumer, V](
+    BlockingClient[C]
+):
     """A blocking consumer that can call a handler in threads."""
 
     def __init__(self, client: C, name: str) -> None:
         super().__init__(client, name)
         self._handoff = Handoff(client._runner.work, self._started_thread)
 
-    def run(self, handler: Callable[[MessageExt], object]) -> None:
+    def run(self, handler: Callable[[MessageExt[V]], object]) -> None:
         """Call `handler` for each message in `concurrency` threads, until closed or Ctrl-C.
 
         If it returns, the message is acknowledged; if it raises, the message is delivered again
@@ -36,7 +38,7 @@ class HandlerClient[C: push_consumer.Consumer | simple_consumer.SimpleConsumer](
         """
         self._run(handler, None)
 
-    def serve(self, handler: Callable[[MessageExt], object]) -> None:
+    def serve(self, handler: Callable[[MessageExt[V]], object]) -> None:
         """Like `run`, until SIGINT or SIGTERM; see `ledgermq.Consumer.serve`.
 
         Example:
@@ -52,7 +54,7 @@ class HandlerClient[C: push_consumer.Consumer | simple_consumer.SimpleConsumer](
             finally:
                 self.close()
 
-    def _run(self, handler: Callable[[MessageExt], object], stop: StopRequest | None) -> None:
+    def _run(self, handler: Callable[[MessageExt[V]], object], stop: StopRequest | None) -> None:
         """Call `handler` in threads, until the consumer is closed or `stop` is set."""
         check_blocking_handler(handler)
         if self._thread is None:

@@ -1,6 +1,6 @@
 """The type of the messages of blocking consumers."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ledgermq.remoting.message import MessageExt as AsyncMessageExt
@@ -9,9 +9,9 @@ __all__ = ["MessageExt", "with_blocking_messages"]
 
 
 if TYPE_CHECKING:
-    from typing import override
+    from typing import SupportsIndex, overload, override
 
-    class MessageExt(AsyncMessageExt):
+    class MessageExt[V = Any](AsyncMessageExt[V]):
         """A message whose methods block: `message.ack()`, without `await`."""
 
         @override
@@ -20,16 +20,33 @@ if TYPE_CHECKING:
         @override
         def ack(self) -> None: ...  # type: ignore[override]
 
+    # Programs annotate the result of `receive` as a list of either `MessageExt`. Lists are
+    # invariant, so that needs `Any`. mypy and pyright each need another form to know the items.
+    MYPY = False  # mypy takes this name as true
+    if MYPY:
+        type Messages[V] = list[MessageExt[V] | Any]
+    else:
+
+        class _Items[V](Sequence[MessageExt[V]]):
+            """The first base, from which `enumerate` and `sorted` take the type of the items."""
+
+        class Messages[V](_Items[V], list[Any]):
+            """A list of `MessageExt[V]`."""
+
+            def __iter__(self) -> Iterator[MessageExt[V]]: ...
+            def pop(self, index: SupportsIndex = -1, /) -> MessageExt[V]: ...
+            @overload
+            def __getitem__(self, index: SupportsIndex, /) -> MessageExt[V]: ...
+            @overload
+            def __getitem__(self, index: slice, /) -> Messages[V]: ...
+            def __getitem__(self, index: Any, /) -> Any: ...
+
 else:
     MessageExt = AsyncMessageExt
 
 
-def with_blocking_messages[**P](
-    method: Callable[P, Coroutine[Any, Any, list[AsyncMessageExt]]],
-) -> Callable[P, Coroutine[Any, Any, list[Any]]]:
-    """Let type checkers accept a method's messages as `sync.MessageExt`.
-
-    The result must stay a list of `ledgermq.MessageExt`, its released type. Lists are invariant,
-    so pyright allows both only with `Any`.
-    """
+def with_blocking_messages[**P, V](
+    method: Callable[P, Coroutine[Any, Any, list[AsyncMessageExt[V]]]],
+) -> Callable[P, Coroutine[Any, Any, Messages[V]]]:
+    """Let type checkers accept a method's messages as `sync.MessageExt`."""
     return method

@@ -100,7 +100,7 @@ class Handoff:
             self.inbox.settled.set()
 
 
-class MessageLoop:
+class MessageLoop[V = Any]:
     """The iterator of one `for` loop; has at most one unfinished message.
 
     Args:
@@ -131,7 +131,7 @@ class MessageLoop:
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> MessageExt:
+    def __next__(self) -> MessageExt[V]:
         handoff = self._handoff
         handoff.thread().check()
         self.thread_id = threading.get_ident()

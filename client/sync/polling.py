@@ -1,12 +1,14 @@
 """The blocking consumers that the application polls."""
 
+from typing import Any
+
 from ledgermq.client.consumer import pull_consumer, reader
 from ledgermq.client.stats import ConsumerStats
 
 from .blocking import BlockingClient, blocking, constructor_of, plain
 
 
-class PullConsumer(BlockingClient[pull_consumer.PullConsumer]):
+class PullConsumer[V = Any](BlockingClient[pull_consumer.PullConsumer[V]]):
     """The blocking twin of `ledgermq.PullConsumer`, with the same arguments.
 
     Example:
@@ -15,8 +17,8 @@ class PullConsumer(BlockingClient[pull_consumer.PullConsumer]):
             consumer.commit()
     """
 
-    @constructor_of(pull_consumer.PullConsumer)
-    def __init__(self, client: pull_consumer.PullConsumer) -> None:
+    @constructor_of(pull_consumer.PullConsumer[V])
+    def __init__(self, client: pull_consumer.PullConsumer[V]) -> None:
         super().__init__(client, f'sync.PullConsumer "{client.group}"')
 
     @property
@@ -24,11 +26,11 @@ class PullConsumer(BlockingClient[pull_consumer.PullConsumer]):
         """What the consumer has done since its start; a copy. Acknowledged means committed."""
         return self._client.stats
 
-    poll = blocking(pull_consumer.PullConsumer.poll)
+    poll = blocking(pull_consumer.PullConsumer[V].poll)
     commit = blocking(pull_consumer.PullConsumer.commit)
     seek = blocking(pull_consumer.PullConsumer.seek)
     queues = blocking(pull_consumer.PullConsumer.queues)
-    read = blocking(pull_consumer.PullConsumer.read)
+    read = blocking(pull_consumer.PullConsumer[V].read)
     committed = blocking(pull_consumer.PullConsumer.committed)
     assigned = plain(pull_consumer.PullConsumer.assigned)
     min_offset = blocking(pull_consumer.PullConsumer.min_offset)

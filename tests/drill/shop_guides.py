@@ -27,6 +27,7 @@ VARYING = (
 # Programs that handle messages in no fixed order. Only lines with the same match keep theirs.
 SEQUENCES = {
     "stock.py": r".*",
+    "labels.py": r".*",
     "mail.py": r".*",
     "billing.py": r"order \d",
     "invoices.py": r"order \d",

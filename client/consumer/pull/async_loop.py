@@ -13,7 +13,7 @@ from .assignment import Received
 from .pull_work import PullWork
 
 
-class AsyncLoop:
+class AsyncLoop[V = Any]:
     """The iterator of one `async for` loop; has at most one unacknowledged message."""
 
     def __init__(self, work: PullWork, loop_code: CodeType) -> None:
@@ -36,7 +36,7 @@ class AsyncLoop:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> MessageExt:
+    async def __anext__(self) -> MessageExt[V]:
         self._task = asyncio.current_task()
         received, self._received = self._received, None
         # Try the fast path first: it saves a coroutine per message.

@@ -124,8 +124,8 @@ class ClientPart:
 
 
 @dataclass(slots=True)
-class MessageExt(ClientPart):
-    """A stored message.
+class MessageExt[V = Any](ClientPart):
+    """A stored message. In a `MessageExt[Order]`, `value` has the type `Order`.
 
     Example:
         async for message in consumer:
@@ -184,7 +184,7 @@ class MessageExt(ClientPart):
         return priority_of(self.properties)
 
     @property
-    def value(self) -> Any:
+    def value(self) -> V:
         """The body as the consumer's `deserializer` returns it; without one, the body.
 
         An error of the deserializer is raised here, in the handler, which can decide about it.
@@ -194,7 +194,7 @@ class MessageExt(ClientPart):
         """
         deserializer = self.deserializer
         if deserializer is None:
-            return self.body
+            return self.body  # type: ignore[return-value]  # `V` is `Any` then
         if isinstance(deserializer, str):
             raise CallerError(
                 f"message {self.msg_id} was pickled, and has lost its deserializer {deserializer}."
@@ -202,7 +202,7 @@ class MessageExt(ClientPart):
             )
         if not hasattr(self, "_value"):
             self._value = deserializer(self.body)
-        return self._value
+        return self._value  # type: ignore[no-any-return]
 
     def _fields(self) -> dict[str, Any]:
         return {

@@ -17,6 +17,8 @@ async def handle(message: MessageExt) -> None:
     message.ack()
     message.reply(b"done")
 """
+# It marks the lines of typed_program.py that a type checker must report.
+IGNORE = "# type: ignore"
 
 
 @pytest.mark.thorough
@@ -34,6 +36,10 @@ def test_pyright_accepts_the_examples(tmp_path: Path) -> None:
     for program in (released, *(ROOT / "examples").glob("*.py")):
         (tmp_path / program.name).write_text(program.read_text())
     (tmp_path / "mistake.py").write_text(MISTAKE)
+    typed = (ROOT / "tests/unit/client/typed_program.py").read_text()
+    (tmp_path / "typed.py").write_text(typed.replace(IGNORE, "#"))
+    expected = {("mistake.py", 4), ("mistake.py", 5)}
+    expected |= {("typed.py", n) for n, line in enumerate(typed.splitlines()) if IGNORE in line}
     found = pyright_errors(tmp_path)
-    assert [mistake for mistake in found if mistake[0] != "mistake.py"] == []
-    assert [line for _, line, _ in found] == [4, 5]
+    assert [mistake for mistake in found if mistake[:2] not in expected] == []
+    assert {mistake[:2] for mistake in found} == expected
