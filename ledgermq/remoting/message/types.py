@@ -240,7 +240,9 @@ class MessageExt[V = Any](ClientPart):
 
 MessageExt._raw_body = vars(MessageExt)["body"]
 # As an `InitVar`, `replace` keeps the deserializer, and `asdict` omits it. Declaring it so would
-# cost a call of `__post_init__` for each message.
-MessageExt.__dataclass_fields__.update(
-    make_dataclass("_", [("deserializer", InitVar, None)]).__dataclass_fields__  # type: ignore[attr-defined]
-)
+# cost a call of `__post_init__` for each message. msgspec would encode it under its own key.
+_WITH_INIT_VAR: Any = make_dataclass("_", [("deserializer", InitVar, None)])
+del MessageExt.__dataclass_fields__["deserializer"]
+MessageExt.__dataclass_fields__["no attribute"] = _WITH_INIT_VAR.__dataclass_fields__[
+    "deserializer"
+]

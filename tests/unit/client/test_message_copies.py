@@ -5,6 +5,7 @@ import dataclasses
 import json
 import pickle
 
+import msgspec
 import pytest
 
 from ledgermq import LedgerMQError
@@ -63,3 +64,4 @@ def test_without_a_deserializer_the_value_is_the_body():
 
 def test_the_deserializer_is_no_field():
     assert "deserializer" not in dataclasses.asdict(received())
+    assert msgspec.json.encode(received()) == msgspec.json.encode(dataclasses.asdict(received()))
