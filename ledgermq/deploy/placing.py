@@ -122,8 +122,10 @@ def _trial_copies(present: Files, changes: Files, user: pwd.struct_passwd) -> It
             (ETC / f"{_TRIAL}{name}").unlink(missing_ok=True)
 
 
-def check_as(user: pwd.struct_passwd, present: Files, changes: Files) -> None:
-    """Let this release's servers check their future files as the user, who lacks root's rights.
+def check_as(
+    user: pwd.struct_passwd, present: Files, changes: Files, prefix: str = sys.prefix
+) -> None:
+    """Let an installation's servers check their future files as the user, without root's rights.
 
     Raises:
         CommandError: a server would not start.
@@ -132,7 +134,7 @@ def check_as(user: pwd.struct_passwd, present: Files, changes: Files) -> None:
         for name in names:
             kind, env = kind_of(name), _running_with(name)
             command = [
-                str(Path(sys.prefix, "bin", f"mq{kind}")),
+                str(Path(prefix, "bin", f"mq{kind}")),
                 "-c",
                 str(ETC / f"{_TRIAL}{name}"),
             ]

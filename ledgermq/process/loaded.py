@@ -25,13 +25,21 @@ def save(file: Path | None) -> None:
     if file and (folder := os.environ.get(FOLDER_VARIABLE)):
         with suppress(OSError, CallerError):  # `apply` reports a missing mark
             forget(Path(folder))
-            Path(folder, _FILE).symlink_to(_stamp(os.getpid(), file))
+            Path(folder, _FILE).symlink_to(_stamp(os.getpid(), file, _INSTALLATION))
 
 
-def is_current(file: Path, pid: int, folder: str) -> bool:
-    """Whether the process with this folder runs this installation, with the file as it is now."""
+def is_current(
+    file: Path, pid: int, folder: str, installation: tuple[str, str] = _INSTALLATION
+) -> bool:
+    """Whether the process with this folder runs an installation, with the file as it is now.
+
+    Args:
+        installation: its real path and its version; by default this one.
+    """
     with suppress(OSError, CallerError):
-        return bool(folder) and str(Path(folder, _FILE).readlink()) == _stamp(pid, file)
+        return bool(folder) and str(Path(folder, _FILE).readlink()) == _stamp(
+            pid, file, installation
+        )
     return False
 
 
@@ -40,7 +48,7 @@ def forget(folder: Path) -> None:
     (folder / _FILE).unlink(missing_ok=True)
 
 
-def _stamp(pid: int, file: Path) -> str:
+def _stamp(pid: int, file: Path, installation: tuple[str, str]) -> str:
     found, _ = parse_all(decode(file.read_bytes()), str(file))
     settings = sorted({each.key: each.value for each in found}.items())
-    return f"{pid}-{hashlib.sha256(ascii((_INSTALLATION, settings)).encode()).hexdigest()[:32]}"
+    return f"{pid}-{hashlib.sha256(ascii((installation, settings)).encode()).hexdigest()[:32]}"

@@ -9,10 +9,9 @@ from typing import Final
 import click
 
 from ledgermq.admin.duration import Duration
-from ledgermq.deploy.confs import CA_FILE, INSTALL
+from ledgermq.deploy.confs import CA_FILE
 from ledgermq.deploy.folder import write_change, write_file_sizes
 from ledgermq.deploy.record import Change
-from ledgermq.deploy.service import UNIT_FOLDER
 from ledgermq.process.printable import printable
 from ledgermq.tooling.command_line import confirms, tell
 from ledgermq.tooling.errors import CommandError
@@ -23,19 +22,13 @@ from . import on_machine, review, watch
 from .differences import Differences
 from .facts import Report
 from .fleet import Fleet
-from .installer import PREVIOUS
 from .link import Link
 from .package import Package, order_of, upgrade_steps
 from .rollout import Rollout
 from .survey import Survey
 from .wish import Wish, operator_profile, read_wish
 
-_ROLLBACK: Final = f"""\
-No release was put back. If its upgrade steps allow a rollback, run this where it was linked.
-Then restart the proxies, the brokers and the name servers, one at a time (docs/upgrade.md):
-  ln -sfT "$(readlink -e {INSTALL}/{PREVIOUS})" {INSTALL}
-  cp -b {INSTALL}/lib*/python*/site-packages/ledgermq/units/*.service {UNIT_FOLDER}/
-  systemctl daemon-reload"""
+_ROLLBACK: Final = "No release was put back. To return to the one before, add --rollback."
 
 
 @click.command()
@@ -46,6 +39,10 @@ Then restart the proxies, the brokers and the name servers, one at a time (docs/
     "--package", "given", metavar="PATH", type=click.Path(exists=True, path_type=Path),
     help="A wheel of this release, or a folder with it, all wheels that it needs, and perhaps a"
     " standalone Python. By default the machines build this release from its source.",
+)  # fmt: skip
+@click.option(
+    "--rollback", "rolls_back", is_flag=True,
+    help="Return the servers to the release before this one, and change nothing else.",
 )  # fmt: skip
 @click.option(
     "--allow-pure", "allows_pure", is_flag=True,
@@ -62,6 +59,7 @@ def apply(
     yes: bool,
     dry_run: bool,
     given: Path | None,
+    rolls_back: bool,
     allows_pure: bool,
     timeout_s: float,
     as_json: bool,
@@ -76,9 +74,12 @@ def apply(
     wish, package, profile = read_wish(folder), Package(given), operator_profile(folder)
     try:
         with Fleet(wish) as fleet:
-            fleet.connect(package.python)
+            fleet.connect(None if rolls_back else package.python)
             try:
-                fleet.install(package, allows_pure=allows_pure)
+                if rolls_back:
+                    fleet.turn_back(package)
+                else:
+                    fleet.install(package, allows_pure=allows_pure)
                 watcher = _watcher(folder, wish, fleet)
                 watcher.call(watch.begin, *profile)
                 run = _Run(folder, wish, fleet, watcher, Rollout(wish, fleet, watcher, timeout_s))
@@ -121,7 +122,8 @@ class _Run:
         """Show the differences, and check the future files; raises CommandError."""
         survey = self._rollout.survey(as_planned=True)
         review.refuse_obstacles(self._folder, survey)
-        if old := [e.version for e in survey.machines if e.version and not e.facts.has_release]:
+        old = [e.version for e in survey.machines if e.version and not e.facts.has_release]
+        if old and not self._fleet.earlier:
             if steps := upgrade_steps(min(old, key=order_of)):
                 tell(f"From the changelog:\n\n{steps}\n")
             if not survey.is_empty:
@@ -132,6 +134,9 @@ class _Run:
         for each in filter(Differences.lines, survey.machines):
             link = self._fleet.links[each.machine]
             link.call(on_machine.check_folders, each.edits)
+            if earlier := self._fleet.earlier.get(each.machine.host):
+                review.refuse_lost_dashboard(each, earlier.extras)
+                link.call(on_machine.check_stores, each.edits)
             if CA_FILE in each.facts.files:
                 link.call(
                     on_machine.check, [e for e in each.edits if not e.needs_folders], each.files
@@ -167,10 +172,7 @@ class _Run:
         rollout, reasons = self._rollout, []
         reports: dict[str, Report] = {}
         try:
-            self._prepare(first)
-            self._mark(first)
-            if first.differs:
-                rollout.run(rollout.survey())
+            self._make(first)
         except CommandError as e:
             tell(str(e))
             reasons.append(str(e).splitlines()[0].removesuffix(". Its last lines:").rstrip(".:"))
@@ -189,9 +191,17 @@ class _Run:
         if last.differs:
             tell("\n".join(["What is left:", *last.lines()]))
             reasons = reasons or ["the machines still differ from the folder"]
-            if first.is_upgrade:
+            if first.is_upgrade and not self._fleet.earlier:
                 tell(_ROLLBACK)
         return reasons, last, reports
+
+    def _make(self, first: Survey) -> None:
+        if not self._fleet.earlier:
+            self._prepare(first)
+            self._mark(first)
+        if first.differs:
+            rollout = self._rollout
+            (rollout.roll_back if self._fleet.earlier else rollout.run)(rollout.survey())
 
     def _mark(self, survey: Survey) -> None:
         """Record the folder's state: first here, so an interruption cannot make it look older."""

@@ -25,6 +25,7 @@ class Differences:
         version: the one that it had at first; "" for none.
         files: the certificates that change, and the new copies of the folder's files.
         loses_dashboard: `apply` stops and disables it.
+        future_version: it is an earlier one in a rollback.
     """
 
     machine: Machine
@@ -33,6 +34,7 @@ class Differences:
     edits: list[Edit]
     files: dict[str, bytes]
     loses_dashboard: bool = False
+    future_version: str = __version__
 
     @property
     def new(self) -> list[Edit]:
@@ -61,8 +63,8 @@ class Differences:
         """Return a line for each difference; none if the machine matches."""
         facts, found = self.facts, []
         if not facts.has_release:
-            another = " (another build)" if self.version == __version__ else ""
-            found.append(f"release: {self.version or 'none'} -> {__version__}{another}")
+            another = " (another build)" if self.version == self.future_version else ""
+            found.append(f"release: {self.version or 'none'} -> {self.future_version}{another}")
         new = [*self.files, *facts.old_units]
         if new := new + [edit.name for edit in self.edits if edit.before is None]:
             found.append(f"new files: {', '.join(new)}")

@@ -21,6 +21,7 @@ from .facts import Facts
 from .installer import PACKAGES, Installation, Shelf
 from .link import Link, LostError, Password, UnreachableError
 from .package import Package, order_of
+from .rollback import earlier_installations
 from .standalone import Standalone
 from .wish import Wish
 
@@ -33,6 +34,7 @@ class Fleet(ExitStack):
     Attributes:
         links: those that are connected.
         versions: the version that each had linked at first, if any.
+        earlier: in a rollback, the installation that each host returns to.
     """
 
     def __init__(self, wish: Wish) -> None:
@@ -42,6 +44,7 @@ class Fleet(ExitStack):
         self._staged: dict[Machine, str] = {}
         self.links: dict[Machine, Link] = {}
         self.versions: dict[Machine, str] = {}
+        self.earlier: dict[str, Installation] = {}
 
     @property
     def unreachable(self) -> list[Machine]:
@@ -87,6 +90,20 @@ class Fleet(ExitStack):
             if not (target.is_compiled or package.given or target == current):
                 tell(f"{machine.host} gets the slower pure Python. For a compiler, {PACKAGES}")
             link.call(installer.enter, target.folder)
+
+    def turn_back(self, package: Package) -> None:
+        """Start this release's agents, and let them give the servers the earlier installations."""
+        for machine in self.unreachable:
+            raise CommandError(
+                f"ssh cannot reach {machine.host}, and a rollback needs all machines."
+            )
+        shelves = {machine.host: shelf for machine, shelf in self._shelves.items()}
+        self.earlier = earlier_installations(shelves, package.build)
+        for machine, link in self.links.items():
+            present = self._shelves[machine].current, *self._shelves[machine].staged
+            own = next((e for e in present if e and e.runs and e.build == package.build), None)
+            link.call(installer.enter, (own or self._install(machine, package, ())).folder)
+            link.call(on_machine.aim_at, self.earlier[machine.host])
 
     def _needed(self, machine: Machine) -> set[str]:
         """Return the extras that the folder's servers on a machine need."""
@@ -162,7 +179,7 @@ def _refuse_version(machine: Machine, version: str) -> None:
     if order_of(version) > order_of(__version__):
         raise CommandError(
             f"{machine.host} has ledgermq {version}, and this is the older {__version__}. Install"
-            f" {version} here. For a rollback, see docs/upgrade.md."
+            f" {version} here, also for `apply --rollback`."
         )
     if order_of(version) < order_of(OLDEST_PEER_VERSION):
         raise CommandError(

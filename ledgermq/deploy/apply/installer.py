@@ -79,9 +79,10 @@ class Installation(NamedTuple):
 
 
 class Shelf(NamedTuple):
-    """A machine's installations: the linked one, and those of an interrupted run."""
+    """A machine's installations: the linked one, the one before it, and all that `apply` made."""
 
     current: Installation | None
+    previous: Installation | None
     staged: list[Installation]
     can_compile: bool
     authorities: str
@@ -99,7 +100,8 @@ def build_of(package: Path) -> str:
     return digest.hexdigest()[:12]
 
 
-def _installation(folder: Path) -> Installation | None:
+def installation_in(folder: Path) -> Installation | None:
+    """Return what a folder has, without trying it."""
     infos = folder.glob(f"{PACKAGES_IN}/*.dist-info")
     by_name = {re.sub(r"[._]", "-", info.name.split("-")[0].lower()): info for info in infos}
     if not (info := by_name.get("ledgermq")):
@@ -114,7 +116,7 @@ def _installation(folder: Path) -> Installation | None:
 
 def _tried(folder: Path) -> Installation | None:
     """An upgrade of the system may have removed an installation's Python, or replaced it."""
-    if found := _installation(folder):
+    if found := installation_in(folder):
         try:
             _run([str(folder / "bin/python"), "-P", "-c", f"{PROBE}; import ledgermq"], "")
         except RefusalError, OSError:
@@ -157,6 +159,7 @@ def begin() -> Shelf:
     authorities = Path("/etc/ledgermq/ca.pem")
     return Shelf(
         _tried(LINK.resolve()),
+        _tried((LINK / PREVIOUS).resolve()),
         [each for each in staged if each],
         bool(shutil.which("cc")) and all(map(Path.exists, headers)),
         authorities.read_text("latin-1") if authorities.exists() else "",
@@ -207,7 +210,7 @@ def install(name: str, arguments: list[str]) -> Installation:
         raise
     os.sync()  # A power cut must not leave the link at empty files.
     (folder / _PARTIAL).rename(folder / _COMPLETE)
-    found = _installation(folder)
+    found = installation_in(folder)
     assert found
     return found
 

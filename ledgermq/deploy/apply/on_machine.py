@@ -4,12 +4,14 @@ import re
 import shutil
 import sys
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 import msgspec
 import psutil
 
+from ledgermq import __version__
 from ledgermq.base.config.properties import decode, rewrite
 from ledgermq.base.flush import write_durably
 from ledgermq.client.profile import PROFILE_VARIABLE
@@ -37,10 +39,47 @@ from ledgermq.tooling.errors import CommandError
 
 from . import units
 from .facts import Edit, Facts, Progress, Server
-from .installer import PREVIOUS
+from .installer import PACKAGES_IN, PREVIOUS, Installation, installation_in
+from .rollback import READ_STORE
 
 _OWN: Final = Path(sys.prefix).resolve()
 _PRIVATE_KEY: Final = re.compile(rb"(?s)-----BEGIN [A-Z ]*PRIVATE KEY.*?END [A-Z ]*KEY-----")
+
+
+@dataclass(slots=True)
+class _Release:
+    """The installation that the servers are to run; `units` is its folder with the units."""
+
+    folder: Path = _OWN
+    version: str = __version__
+    units: Path = field(default_factory=service.shipped_folder)
+
+
+_future = _Release()
+
+
+def aim_at(earlier: Installation | None) -> None:
+    """Make an earlier installation the servers' future one, or the agent's own again."""
+    global _future  # noqa: PLW0603 (an agent serves one run)
+    _future = _Release()
+    if earlier:
+        shipped = next((folder := Path(earlier.folder)).glob(f"{PACKAGES_IN}/ledgermq/units"), None)
+        if not shipped:
+            raise CommandError(f"{folder} has no units, so no rollback to it is possible.")
+        _future = _Release(folder, earlier.version, shipped)
+
+
+def check_stores(edits: list[Edit]) -> None:
+    """Refuse a future installation that cannot read a broker's store; nothing changes."""
+    for edit in edits:
+        if kind_of(edit.name) == "broker" and (store := _store(edit.name, edit.after, "")):
+            command = [f"{_future.folder}/bin/python", "-I", "-c", READ_STORE, store]
+            code, output = service.run(command, service.service_user())
+            if code:
+                raise CommandError(
+                    f"No rollback is possible, because ledgermq {_future.version} cannot read the"
+                    f" store {store}:\n{output}\nNothing was changed."
+                )
 
 
 def survey(wanted: list[str], data_dir: str) -> Facts:
@@ -52,9 +91,11 @@ def survey(wanted: list[str], data_dir: str) -> Facts:
     if SERVER_FILE in files:
         files[SERVER_FILE] = _PRIVATE_KEY.sub(b"", files[SERVER_FILE])
     files |= {path.name: b"" for path in ETC.glob(f"[!.]*{COPY}")}
-    old, edited = ([str(p.relative_to(UNIT_FOLDER)) for p in paths] for paths in units.differing())
+    old, edited = (
+        [str(p.relative_to(UNIT_FOLDER)) for p in paths] for paths in units.differing(_future.units)
+    )
     stores = {name: store for name in wanted if (store := _store(name, files.get(name), data_dir))}
-    has_release = INSTALL.resolve() == _OWN
+    has_release = INSTALL.resolve() == _future.folder
     return Facts(servers, files, _record(), has_release, old, edited, stores, _disk_bytes(data_dir))
 
 
@@ -76,13 +117,16 @@ def _disk_bytes(data_dir: str) -> int:
 def _server(name: str) -> Server | None:
     state = units.state_of(unit_of(name))
     if state.pid:
-        is_old = not processes.command_line(state.pid).startswith((f"{_OWN}/", f"{INSTALL}/"))
+        is_old = not processes.command_line(state.pid).startswith(
+            (f"{_future.folder}/", f"{INSTALL}/")
+        )
         return Server(state.pid, _is_current(name, state.pid), is_old)
     return Server() if state.is_enabled else None
 
 
 def _is_current(name: str, pid: int) -> bool:
-    return loaded.is_current(ETC / name, pid, str(home_of(name)))
+    installation = str(_future.folder), _future.version
+    return loaded.is_current(ETC / name, pid, str(home_of(name)), installation)
 
 
 def _present(*names: str) -> dict[str, bytes]:
@@ -135,7 +179,7 @@ def check(edits: list[Edit], files: dict[str, bytes]) -> None:
     changes = {edit.name: edit.after for edit in edits if edit.after != edit.before}
     present = {edit.name: edit.before for edit in edits if edit.before is not None}
     with placing.reporting_files(ETC):
-        placing.check_as(service.service_user(), present, files | changes)
+        placing.check_as(service.service_user(), present, files | changes, str(_future.folder))
 
 
 def prepare(edits: list[Edit]) -> None:
@@ -187,10 +231,19 @@ def place(edits: list[Edit]) -> None:
             _save(record)
             if edit.after != edit.before:
                 placing.place(edit.name, edit.after, user)
-        if (previous := INSTALL.resolve()) != _OWN:
-            _link(_OWN / PREVIOUS, previous)
-            _link(INSTALL, _OWN)
-        units.update()
+        if (present := INSTALL.resolve()) != _future.folder:
+            if _future.folder == _OWN:
+                _link(_OWN / PREVIOUS, _before_this_release(present))
+            _link(INSTALL, _future.folder)
+        units.update(_future.units)
+
+
+def _before_this_release(present: Path) -> Path:
+    """An installation that only adds an extra or a Python must keep the way back."""
+    ours, theirs = installation_in(_OWN), installation_in(present)
+    is_same = ours and theirs and ours.build == theirs.build
+    earlier = (present / PREVIOUS).resolve()
+    return earlier if is_same and earlier.is_dir() and earlier != _OWN else present
 
 
 def _link(path: Path, target: Path) -> None:
@@ -233,7 +286,7 @@ def put_back(name: str) -> list[str]:
         placing.place(name, text.encode(errors="surrogateescape"), service.service_user())
         record.files[name] = Applied(applied.values_before)
         _save(record)
-        units.update()
+        units.update(_future.units)
     return sorted(applied.undo)
 
 

@@ -5,12 +5,20 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from ledgermq.deploy.bundle import BrokerConf, values_in
-from ledgermq.deploy.confs import BROKER_CONF, METRICS_KEY, OPTION_KEYS, PROFILE_FILE, SCRAPE_FILE
+from ledgermq.deploy.confs import (
+    BROKER_CONF,
+    DASHBOARD_CONF,
+    METRICS_KEY,
+    OPTION_KEYS,
+    PROFILE_FILE,
+    SCRAPE_FILE,
+)
 from ledgermq.deploy.folder import CHANGE_FILE
 from ledgermq.deploy.record import Change
+from ledgermq.deploy.service import unit_of
 from ledgermq.tooling.errors import CommandError
 
-from .differences import place_in_group
+from .differences import Differences, place_in_group
 from .survey import Survey
 from .wish import Wish
 
@@ -44,6 +52,15 @@ def refuse_obstacles(folder: Path, survey: Survey) -> None:
                 f"ssh cannot reach the new machine {machine.host}. If that address is wrong, give"
                 " `ledgermq init` the right ones."
             )
+
+
+def refuse_lost_dashboard(machine: Differences, extras: list[str]) -> None:
+    """Refuse a rollback to an installation that cannot run a machine's dashboard."""
+    if DASHBOARD_CONF in machine.facts.servers and "dashboard" not in extras:
+        raise CommandError(
+            f"The earlier installation on {machine.machine.host} lacks the extra dashboard. Run"
+            f" this there first: systemctl disable --now {unit_of(DASHBOARD_CONF)}"
+        )
 
 
 def notes(wish: Wish, survey: Survey) -> Iterator[str]:

@@ -81,8 +81,52 @@ class Rollout:
                 self._change_member(step, survey)
             survey = self.survey()
         self._retire(first)
+        # A server of the new release needs those of the kinds before it to have that release.
+        self._restart_name_servers(survey)
+        self._restart_brokers(survey)
+        if self.left and first.is_upgrade:
+            return
+        self._restart_gateways(survey)
+        for link in self._fleet.links.values():
+            link.call(on_machine.place, [])
+            link.call(on_machine.remove_unused_copies)
+            for folder in () if self.left else link.call(installer.remove_old):
+                tell(f"Removed {folder} on {link.host}.")
+
+    def roll_back(self, first: Survey) -> None:
+        """Restart the servers with the earlier release, in the reverse order of an upgrade.
+
+        Raises:
+            CommandError: a server has failed. All machines then link this release again, because
+                it reads every store.
+        """
+        try:
+            self._start_stopped(first)
+            self.start_load(survey := self.survey())
+            self._restart_gateways(survey)
+            self._restart_brokers(survey)
+            if not self.left:
+                self._restart_name_servers(survey)
+                for link in self._fleet.links.values():
+                    link.call(on_machine.place, [])
+        except LostError:
+            raise
+        except CommandError as e:
+            tell(f"{e}\nLinking this release again ...")
+            for link in self._fleet.links.values():
+                link.call(on_machine.aim_at, None)
+                link.call(on_machine.place, [])
+            self._start_stopped(self.survey())
+            raise CommandError(
+                "The rollback has failed, and `apply` without --rollback returns all servers to"
+                " this release"
+            ) from e
+
+    def _restart_name_servers(self, survey: Survey) -> None:
         for machine, edit in self._restarts(survey, "namesrv"):
             self._restart_name_server(self._service(machine, edit), machine, survey)
+
+    def _restart_brokers(self, survey: Survey) -> None:
         for name in survey.groups:
             self._restart_group(name, survey)
         self.left += [
@@ -90,18 +134,12 @@ class Rollout:
             for machine, edit in self._restarts(survey, "broker")
             if not place_in_group(edit)[1]
         ]
-        # A proxy of the new release needs its brokers to have that release.
-        if self.left and first.is_upgrade:
-            return
+
+    def _restart_gateways(self, survey: Survey) -> None:
         for machine, edit in self._restarts(survey, "proxy", "dashboard"):
             with (service := self._service(machine, edit)).on_trial():
                 service.restart()
                 service.confirm()
-        for link in self._fleet.links.values():
-            link.call(on_machine.place, [])
-            link.call(on_machine.remove_unused_copies)
-            for folder in () if self.left else link.call(installer.remove_old):
-                tell(f"Removed {folder} on {link.host}.")
 
     def _service(self, machine: Differences, edit: Edit) -> Service:
         link = self._fleet.links[machine.machine]

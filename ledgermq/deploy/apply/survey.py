@@ -7,6 +7,7 @@ from typing import Final
 from ledgermq.deploy.bundle import CONFS, BrokerConf, values_in
 from ledgermq.deploy.confs import BROKER_CONF, ETC, NAMESRV_CONF, kind_of
 from ledgermq.deploy.plan import Group, Machine
+from ledgermq.deploy.record import Applied
 from ledgermq.tooling.errors import CommandError
 from ledgermq.tooling.waiting import wait_for
 
@@ -83,13 +84,11 @@ def take_survey(wish: Wish, fleet: Fleet, watcher: Link, *, as_planned: bool = F
     """
     facts, plan = fleet.survey(), wish.plan
     watcher.call(watch.use, serving_name_servers(facts))
+    if fleet.earlier:
+        return _for_rollback(fleet, watcher, facts)
     planned = [edit for machine in facts for edit in edits_of(wish, machine, facts, {})]
     new = [g for g in plan.groups if not any(g.conf in each.files for each in facts.values())]
-    runs = any(server.pid for each in facts.values() for server in each.servers.values())
-    groups = {
-        name: _group(watcher, name, _LEADER_S * (runs and all(g.name != name for g in new)))
-        for name in sorted({group for group, node in map(place_in_group, planned) if node})
-    }
+    groups = _groups(watcher, facts, planned, [group.name for group in new])
     members, steps = {}, []
     for group in plan.groups:
         state = groups.get(group.name, GroupState())
@@ -114,6 +113,29 @@ def take_survey(wish: Wish, fleet: Fleet, watcher: Link, *, as_planned: bool = F
         version, loses = fleet.versions.get(machine, ""), loses_dashboard(plan, machine, found)
         machines.append(Differences(machine, found, version, edits, files, loses))
     return Survey(machines, fleet.unreachable, groups, members, steps, new)
+
+
+def _for_rollback(fleet: Fleet, watcher: Link, facts: Mapping[Machine, Facts]) -> Survey:
+    """A rollback changes only the release, whatever else the folder asks for."""
+    machines = []
+    for machine, found in facts.items():
+        files = ((name, found.files[name]) for name in found.servers if name in found.files)
+        edits = [
+            Edit(name, file, file, {}, found.record.files.get(name, Applied()).values)
+            for name, file in files
+        ]
+        version, future = fleet.versions.get(machine, ""), fleet.earlier[machine.host].version
+        machines.append(Differences(machine, found, version, edits, {}, future_version=future))
+    groups = _groups(watcher, facts, [edit for each in machines for edit in each.edits], [])
+    return Survey(machines, fleet.unreachable, groups, {}, [], [])
+
+
+def _groups(
+    watcher: Link, facts: Mapping[Machine, Facts], edits: list[Edit], new: list[str]
+) -> dict[str, GroupState]:
+    runs = any(server.pid for each in facts.values() for server in each.servers.values())
+    names = sorted({group for group, node in map(place_in_group, edits) if node})
+    return {name: _group(watcher, name, _LEADER_S * (runs and name not in new)) for name in names}
 
 
 def _refuse_twin(group: Group, state: GroupState, edits: list[Edit]) -> None:

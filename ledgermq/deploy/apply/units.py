@@ -1,4 +1,4 @@
-"""Keeps a machine's systemd units at those of the new release, unless the operator edited them."""
+"""Gives a machine the systemd units of its future release, unless the operator edited them."""
 
 import re
 from pathlib import Path
@@ -27,15 +27,15 @@ def state_of(unit: str) -> UnitState:
     return UnitState(found.get("UnitFileState") == "enabled", pid)
 
 
-def differing() -> tuple[dict[Path, bytes | None], list[Path]]:
+def differing(shipped: Path) -> tuple[dict[Path, bytes | None], list[Path]]:
     """Return the future content of the units to replace, None to remove one; and the edited ones.
 
     The only drop-ins among them are those that follow from the configuration files.
     """
     confs = {path.name: path.read_bytes() for path in ETC.glob("[!.]*.conf")}
-    wanted = service.unit_files(confs, service.shipped_folder())
-    shipped = INSTALL.parent.glob(f"{INSTALL.name}*/{PACKAGES_IN}/ledgermq/units/*")
-    ours = {_without_ip(path.read_bytes()) for path in shipped}
+    wanted = service.unit_files(confs, shipped)
+    installed = INSTALL.parent.glob(f"{INSTALL.name}*/{PACKAGES_IN}/ledgermq/units/*")
+    ours = {_without_ip(path.read_bytes()) for path in installed}
     old, edited = {}, []
     for path, text in wanted.items():
         present = path.read_bytes() if path.exists() else None
@@ -53,9 +53,9 @@ def _without_ip(unit: bytes) -> bytes:
     return re.sub(rb"(?<=mqaddress ip )\S+", b"", unit)
 
 
-def update() -> None:
+def update(shipped: Path) -> None:
     """Replace the old units; their servers then count as not current."""
-    for path, text in differing()[0].items():
+    for path, text in differing(shipped)[0].items():
         for name in (conf.name for conf in ETC.glob("[!.]*.conf")):
             if is_unit_of(path, name):
                 loaded.forget(home_of(name))

@@ -1,4 +1,7 @@
-"""One `ledgermq apply` upgrades a cluster that the last release's `init` and `join` have made."""
+"""One `ledgermq apply` upgrades a cluster that the last release's `init` and `join` have made.
+
+Another one rolls it back.
+"""
 
 import re
 import shlex
@@ -8,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.drill.production.site import MACHINES, MARKS, OPERATOR, Site, build_wheel, step
+from tests.drill.production.site import MACHINES, MARKS, OPERATOR, SHARED, Site, build_wheel, step
 from tests.interop import jvm
 from tests.support import releases, wait_until
 
@@ -114,6 +117,25 @@ def await_sends(logs: list[Path]) -> None:
         wait_until(lambda f=log, n=count: len(acknowledged(f)) > n + 3, 90, f"sends in {log}")
 
 
+def check_refusals(site: Site) -> None:
+    """The earlier release refuses a store: first in advance, and then only at its start."""
+    pids, identity = site.pids(), "/var/lib/ledgermq/second/store/dledger-n1/identity.json"
+    site.at(MACHINES[1], f"""sed -i.good 's/"version": *[0-9]*/"version": 99/' {identity}""")
+    assert re.search(r"(?s)cannot read the store.*99", site.apply("--rollback", fails=True))
+    assert site.pids() == pids
+    site.at(MACHINES[1], f"mv {identity}.good {identity}")
+
+    guard = "ExecStartPre=/bin/sh -c '! readlink /opt/ledgermq | grep -x /opt/ledgermq-1'"
+    folder = "/etc/systemd/system/ledgermq-broker@broker.service.d"
+    for address in MACHINES:
+        site.at(address, f'mkdir {folder}; printf "[Service]\\n{guard}" >{folder}/own.conf')
+    assert "The rollback has failed" in site.apply("--rollback", fails=True)
+    assert "0" not in site.pids()
+    for address in MACHINES:
+        site.at(address, f"test $(readlink /opt/ledgermq) != /opt/ledgermq-1; rm -r {folder}")
+    site.apply()
+
+
 def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, libraries, site):
     for address in (OPERATOR, *MACHINES):
         shutil.copytree(old_wheel, site.host(address).root / "old")
@@ -146,14 +168,32 @@ def test_an_edited_cluster_of_the_last_release_with_a_second_group(old_wheel, li
     assert "ledgermq-1/" not in site.at(MACHINES[0], "ls /opt/ledgermq-1 && ps -eo args")
     site.at(MACHINES[2], "/opt/ledgermq/bin/python -c 'import aiohttp'")
     await_sends(logs)
+    site.type("mqadmin doctor")
+
+    check_refusals(site)
+    site.type("echo deleteWhen=05 >>prod/settings/broker.conf")
+    said = site.type(step("--rollback"), "y\n")
+    print(said)
+    order = re.findall(r"Restarting ledgermq-(\S+)", said)
+    assert order == ["proxy"] * 3 + ["dashboard"] + [
+        k for k in (*kinds[1:3], "namesrv") for _ in MACHINES
+    ]
+    assert re.search(r"(?s)RaftNode00\n.*lost +0\n.*RaftNode01\n.*lost +0\n.*: passed\n$", said)
+    assert site.at(MACHINES[1], "cat /etc/ledgermq/*.conf") == files
+    for address in MACHINES:
+        programs = site.at(address, "ps -u ledgermq -o args=").splitlines()
+        assert {program.split("/")[2] for program in programs} == {"ledgermq-1"}
+    assert site.apply("--rollback").count("matches the folder") == 3
+    await_sends(logs)
+
+    site.type(f"echo tieredStoreFilePath={SHARED} >>prod/settings/broker.conf")
+    assert "Installing" not in site.apply()
+    wait_until(lambda: "RaftNode01" in site.type(f"find {SHARED} -type f"), 60, "the archive")
+    await_sends(logs)
     site.type("touch /srv/stop; wait")
     stored = set(site.type(f"python - <<'END'{READ}END").split())
     assert {body for log in logs for body in acknowledged(log)} <= stored
 
-    site.type("mqadmin doctor")
-
-    site.at(MACHINES[2], step("ln -sfT"))
-    assert site.at(MACHINES[2], "readlink /opt/ledgermq") == "/opt/ledgermq-1\n"
     info = "/opt/ledgermq/lib/python*/site-packages/ledgermq"
     site.at(MACHINES[2], f"cd {info}/..; mv ledgermq-*.dist-info ledgermq-99.0.dist-info")
     assert "this is the older" in site.apply(fails=True)
