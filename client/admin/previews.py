@@ -165,6 +165,12 @@ async def of_leaving(session: Session, group: str, topic: str) -> Effects:
     yield await _loss(session, group, topic, [at for q, at in queues.items() if q.topic in own])
 
 
+async def of_marking(session: Session, topic: str) -> Effects:
+    """A topic stops waiting for its first consumer group."""
+    for effect in await _unreachable(session, [topic]):
+        yield effect
+
+
 def _retries(group: str, topic: str, queues: _Queues) -> Effect:
     """Return the retries in these queues that outlast a reset in a topic."""
     own = {RETRY_PREFIX + group, _pop_retry_topic(group, topic), topic}

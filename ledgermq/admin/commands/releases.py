@@ -44,11 +44,14 @@ async def leave_topic(common: CommonOptions, group: str, topic: str) -> None:
     examples="mqadmin markTopicRead -n 127.0.0.1:9876 -t Clicks",
     modifies=True,
     question="Stop keeping the messages of {topic} for its first consumer group?",
+    previews=True,
 )
 @TOPIC
 async def mark_topic_read(common: CommonOptions, topic: str) -> None:
-    """Tell the leaders of the topic."""
+    """Name the broker groups that miss the change, and tell the leaders of the topic."""
     topic = topic.strip()
+    async with common.session() as session:
+        await common.preview(previews.of_marking(session, topic))
     async with common.admin() as admin:
         await admin.mark_topic_read(topic)
     if common.as_json:

@@ -99,6 +99,8 @@ async def test_changes_name_a_dead_broker_group(effects, groups, name_server_app
     ]
     for line in (
         "cloneGroupOffset -s late -d done -t T",
+        "leaveTopic -g late -t T",
+        "markTopicRead -t T",
         f"deleteSubGroup -c {CLUSTER} -g done",
         f"updateTopic -c {CLUSTER} -t T -a +reserve.time=9",
         f"updateTopicPerm -c {CLUSTER} -t T -p 4",
