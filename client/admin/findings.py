@@ -401,6 +401,7 @@ def _evidence(cause: Cause) -> list[str]:
     removal = f"in {_span(cause.left_ms)}" if cause.left_ms else "at any time"
     return [
         cause.detail,
+        f"broker group {cause.broker_name}" * (cause.kind == Kind.DROPPED_TOPIC),
         f"{cause.broker_name} has such messages" * bool(cause.since_ms),
         f"the oldest stuck keys: {', '.join(map(repr, cause.stuck_keys))}" * bool(cause.stuck_keys),
         f"the message {' '.join(filter(None, message))}" if any(message) else "",

@@ -88,7 +88,7 @@ class Progress(NamedTuple):
     def a_topic_is_dropped(self) -> Iterator[Cause]:
         """Yield a cause for each topic that has a backlog, and to which no member subscribes."""
         for topic, lag in self.dropped.items():
-            yield Cause(topic=topic, detail=f"it has {lag} unread messages there in a broker group")
+            yield Cause(topic=topic, detail=f"it has {lag} unread messages there")
 
     def names_lack_a_subscriber(self) -> Iterator[Cause]:
         """Yield a cause if messages of a lite consumer group wait for a subscription."""

@@ -150,6 +150,8 @@ async def test_a_dropped_topic_is_held_and_shown_until_the_group_leaves_it(site:
     async with SimpleConsumer("mail", "Refunds", site.where):
         await site.all_show("mail", 6)
         note = await finding(site.admin, "mail", "dropped_topic")
+        name = (await site.brokers.leader()).config.broker_name
+        assert note.evidence == f"it has 6 unread messages there; broker group {name}"
         assert (await site.admin.health("mail")).state == "keeping_up"
         assert await left_after_removal(site) == 6
         command = note.repair.rpartition("mqadmin ")[2]
