@@ -133,6 +133,7 @@ async def _pull(
         sub_version=0,
         subscription=read_range.tags,
         expression_type="TAG",
+        lmq_peek=read_range.group != TOOLS_GROUP or None,
     )
     try:
         answer = await session.ask_broker(queue.addr, RequestCode.PULL_MESSAGE, header)

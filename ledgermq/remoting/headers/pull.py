@@ -18,6 +18,7 @@ class PullMessageRequest(Header):
         sub_version: version of the subscription in the client's last heartbeat.
         expression_type: "TAG" or "SQL92"; None means TAG.
         max_msg_bytes: most body bytes to return; None or -1 means the broker's limit.
+        lmq_peek: ledgermq; a tool reads as the consumer group, which so begins no use of the topic.
     """
 
     consumer_group: str
@@ -32,6 +33,7 @@ class PullMessageRequest(Header):
     subscription: str | None = None
     expression_type: str | None = None
     max_msg_bytes: Int32 | None = None
+    lmq_peek: bool | None = None
 
 
 class PullMessageResponse(Header):

@@ -116,6 +116,18 @@ async def test_a_poller_holds_its_rare_tag_far_behind_its_commit(site: Site) -> 
 
 
 @alone
+@pytest.mark.parametrize("group", ["left", "new"])
+async def test_a_tool_that_reads_as_a_group_starts_no_hold(site: Site, group) -> None:
+    await backlog(site, "mail", "left")
+    await commit(site, "mail", 10)
+    await site.admin.leave_topic("left", "Orders")
+    printed = await mqadmin("consumeMessage", "-n", site.where, "-t", "Orders", "-g", group)
+    assert len(printed.lines) == 10
+    await site.brokers.send("Orders")
+    assert await holders(site) == {"mail": 1}
+
+
+@alone
 async def test_a_broadcaster_holds_nothing_although_its_pull_came_first(site: Site) -> None:
     await backlog(site)
     await pull(site, "cache", 0)
