@@ -1,73 +1,103 @@
-"""Keeps a key's later messages behind its commits that are not confirmed yet."""
+"""Keeps a key's later messages behind its commits whose first attempt has failed."""
 
 import asyncio
-from collections import OrderedDict
+from collections import Counter, OrderedDict
+from itertools import takewhile
 
 from ledgermq.client.errors import SendTimeout
 
 # A topic, and a key in it.
 TopicKey = tuple[str, str]
-# Its result is True when the earlier turns have left, and False after the timeout of a send.
-Turn = asyncio.Future[bool]
+
+
+class Turn:
+    """The place of a commit or a send among those of its key.
+
+    Attributes:
+        has_come: its result is True when the request may go, and False after a send's timeout.
+        is_repeated: an attempt of this commit has failed, so it holds its key.
+    """
+
+    __slots__ = "has_come", "is_repeated", "key"
+
+    def __init__(self, key: TopicKey) -> None:
+        self.key, self.is_repeated = key, False
+        self.has_come: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+    def end_wait(self, *, has_come: bool = False) -> None:
+        """Set the result, unless the turn has one."""
+        if not self.has_come.done():
+            self.has_come.set_result(has_come)
 
 
 class KeyTurns:
-    """A queue of turns for each key with such a commit; other keys have none.
+    """A queue of turns for each key that has a commit under way.
 
-    A commit joins when its block ends, and leaves when it is confirmed or given up. A send joins
-    only a queue that exists, and leaves as soon as it may start.
+    First attempts go out together, in their order, so a busy key is as fast as any other. A commit
+    that must be repeated waits for all earlier turns, and all later ones wait for it.
 
     Attributes:
-        by_key: the turns, oldest first. Any thread may test whether it has a key.
+        held: the number of repeated commits by key. Any thread may test whether it has a key.
     """
 
     def __init__(self) -> None:
-        self.by_key: dict[TopicKey, OrderedDict[Turn, None]] = {}
+        self.held = Counter[TopicKey]()
+        self._queues: dict[TopicKey, OrderedDict[Turn, None]] = {}
 
     def join(self, key: TopicKey) -> Turn:
         """Return the turn of a commit; call `leave` afterwards. Without a key it never waits."""
-        turn: Turn = asyncio.get_running_loop().create_future()
-        if key not in self.by_key:
-            turn.set_result(True)
+        turn = Turn(key)
+        if key not in self.held:
+            turn.end_wait(has_come=True)
         if key[1]:
-            self.by_key.setdefault(key, OrderedDict())[turn] = None
+            self._queues.setdefault(key, OrderedDict())[turn] = None
         return turn
 
-    def leave(self, key: TopicKey, turn: Turn) -> None:
-        """Remove a turn, and start the next one."""
-        if (turns := self.by_key.get(key)) is None:
+    def hold(self, turn: Turn) -> None:
+        """Let a commit that is repeated wait for the earlier turns, and hold the later ones."""
+        if turn.is_repeated or (turns := self._queues.get(turn.key)) is None:
+            return
+        turn.is_repeated = True
+        self.held[turn.key] += 1
+        if turn.has_come.done() and turn is not next(iter(turns)):
+            turn.has_come = asyncio.get_running_loop().create_future()
+
+    def leave(self, turn: Turn) -> None:
+        """Remove a turn, and start those that have waited only for it."""
+        if (turns := self._queues.get(key := turn.key)) is None:
             return
         del turns[turn]
+        if turn.is_repeated:
+            self.held[key] -= 1
+            if not self.held[key]:
+                del self.held[key]
+            for later in takewhile(lambda one: not one.is_repeated, turns):
+                later.end_wait(has_come=True)
         if turns:
-            _end_wait(next(iter(turns)), has_come=True)
+            next(iter(turns)).end_wait(has_come=True)
         else:
-            del self.by_key[key]
+            del self._queues[key]
 
-    async def wait_while_advancing(self, key: TopicKey, turn: Turn, timeout_ms: int) -> None:
+    async def wait_while_advancing(self, turn: Turn, timeout_ms: int) -> None:
         """Wait for the turn of a commit, unless one earlier turn takes the whole timeout."""
-        first = None
-        while not turn.done() and first is not (first := next(iter(self.by_key[key]))):
-            await asyncio.wait([turn], timeout=timeout_ms / 1000)
+        turns, first = self._queues[turn.key], None
+        while not turn.has_come.done() and first is not (first := next(iter(turns))):
+            await asyncio.wait([turn.has_come], timeout=timeout_ms / 1000)
 
-    def wait(self, key: TopicKey, timeout_ms: int) -> Turn:
-        """Return the turn of a send, which leaves by itself; it may be cancelled."""
+    def wait(self, key: TopicKey, timeout_ms: int) -> asyncio.Future[bool]:
+        """Return `has_come` of a send's turn, which leaves by itself; it may be cancelled."""
         turn = self.join(key)
-        timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, _end_wait, turn)
+        timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, turn.end_wait)
 
-        def leave(_: Turn) -> None:
+        def leave(_: object) -> None:
             timer.cancel()
-            self.leave(key, turn)
+            self.leave(turn)
 
-        turn.add_done_callback(leave)
-        return turn
+        turn.has_come.add_done_callback(leave)
+        return turn.has_come
 
 
 def overdue(key: TopicKey, timeout_ms: int) -> SendTimeout:
-    """Return the error of a send whose turn has not come."""
+    """Return the error of a request whose turn has not come."""
     detail = f"it must follow a transaction of the key {key[1]!r} whose commit is not confirmed yet"
     return SendTimeout(key[0], timeout_ms, detail, maybe_stored=False)
-
-
-def _end_wait(turn: Turn, *, has_come: bool = False) -> None:
-    if not turn.done():
-        turn.set_result(has_come)

@@ -1,6 +1,6 @@
 """Requests to the leader of a queue's group, whichever node that is."""
 
-from collections.abc import Callable, Container
+from collections.abc import Awaitable, Callable, Container
 
 from msgspec.structs import replace
 
@@ -23,6 +23,8 @@ _AT_SLAVES = frozenset(code for code in RequestCode if Where.SLAVE in code.row.w
 # Upper bound for an election.
 _ELECTION_MS = 2500
 
+BeforeRetry = Callable[[], Awaitable[None]]
+
 
 class LeaderCalls:
     """Sends requests to leaders; if one is lost, to the next one until the timeout."""
@@ -43,6 +45,7 @@ class LeaderCalls:
         on_late: OnLate | None = None,
         on_attempt: Callable[[str, int], None] | None = None,
         accept: Container[int] = (),
+        before_retry: BeforeRetry | None = None,
     ) -> RemotingCommand:
         """Send a request to the leader of the queue's group; if it is lost, to the next leader.
 
@@ -56,6 +59,7 @@ class LeaderCalls:
             on_late: see `Connection.request`.
             on_attempt: gets the address and the opaque of each attempt, before it is sent.
             accept: further response codes that are no errors.
+            before_retry: is awaited before each wait for another leader.
 
         Raises:
             NoLeader, RequestFailed, BrokerRefused, TopicNotFound: see each.
@@ -83,6 +87,8 @@ class LeaderCalls:
                         raise as_client_error(what, address, failure.error)
                     detail = str(failure.error)
                     routes.suspect(address)
+            if before_retry is not None:
+                await before_retry()
             left_ms = max(deadline_ms - mono_ms(), 1)
             asks_slave_next = is_at_slaves and queue.broker_name not in self._without_master
             wait_ms = min(left_ms, _ELECTION_MS) if asks_slave_next else left_ms

@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from ledgermq import Message, SendManyFailed, SendTimeout, TransactionProducer, sync
+from ledgermq.base.errors import ConnectionLostError
 from ledgermq.client.errors import BrokerRefused, ClientClosed
 from ledgermq.client.producer import calls, transaction_producer
 from tests.support import until
@@ -33,17 +34,17 @@ class Bank:
         return [message.body.decode() for message in await pull_all(self.group, "T")]
 
     def waiting(self):
-        return sum(map(len, self.producer._turns.by_key.values()))
+        return sum(map(len, self.producer._turns._queues.values()))
 
 
 @pytest.fixture
 async def bank(tmp_path, monkeypatch, request):
     end = calls.ProducerCalls.end_transaction
 
-    async def end_or_fail(self, queue, header, timeout_ms):
+    async def end_or_fail(self, queue, header, *more):
         if header.msg_id in bank.failing:
             raise BrokerRefused("b:1", 14, "busy")
-        await end(self, queue, header, timeout_ms)
+        await end(self, queue, header, *more)
 
     monkeypatch.setattr(calls.ProducerCalls, "end_transaction", end_or_fail)
     monkeypatch.setattr(transaction_producer, "RENEW_MS", 50)
@@ -117,17 +118,49 @@ async def test_blocks_without_a_commit_hold_nothing_back(bank):
     assert await bank.stored() == ["inner", "outer"]
 
 
-async def test_a_long_queue_of_commits_outlasts_their_timeout(bank, monkeypatch):
-    end = bank.producer._calls.end_transaction
+async def test_the_commits_of_a_busy_key_do_not_wait_for_each_other(bank, monkeypatch):
+    end, all_under_way = bank.producer._calls.end_transaction, asyncio.Barrier(16)
 
-    async def end_slowly(*arguments):
-        await asyncio.sleep(0.04)
+    async def end_together(*arguments):
+        await all_under_way.wait()
         await end(*arguments)
 
-    monkeypatch.setattr(bank.producer._calls, "end_transaction", end_slowly)
-    await bank.producer.send("T", "0")
-    await asyncio.gather(*(bank.commit("x", timeout=0.4) for _ in range(15)))
-    assert len(await bank.stored()) == 16
+    monkeypatch.setattr(bank.producer._calls, "end_transaction", end_together)
+    blocks = asyncio.gather(*(bank.commit("x", timeout=30) for _ in range(15)))
+    await until(lambda: all_under_way.n_waiting == 15)
+    await bank.producer.send("T", "0", key="k")
+    await all_under_way.wait()
+    await blocks
+    assert await bank.stored() == ["0", *"x" * 15]
+
+
+async def test_lost_commits_are_repeated_in_their_order(bank, monkeypatch):
+    """Their first attempts fail in the reverse order, and a further block ends meanwhile."""
+    request, lost = bank.producer._calls._request, {}
+
+    async def lose_first(address, command, *more):
+        if len(lost) < 3:
+            lost[command.opaque] = failure = asyncio.Event()
+            await failure.wait()
+            return ConnectionLostError(address, "the test has cut the link")
+        return await request(address, command, *more)
+
+    monkeypatch.setattr(bank.producer._calls, "_request", lose_first)
+    blocks = []
+    for body in "123":
+        blocks.append(asyncio.create_task(bank.commit(body, timeout=30)))
+        await until(lambda: len(lost) == len(blocks))
+    first, second, third = lost.values()
+    third.set()
+    await until(lambda: bank.producer._turns.held)
+    blocks.append(asyncio.create_task(bank.commit("4", timeout=30)))
+    await until(lambda: bank.waiting() == 4)
+    second.set()
+    await until(lambda: bank.producer._turns.held.total() == 2)
+    first.set()
+    await asyncio.gather(*blocks)
+    assert await bank.stored() == ["1", "2", "3", "4"]
+    assert (bank.waiting(), bank.producer._turns.held, bank.producer._renewals) == (0, {}, {})
 
 
 async def test_the_key_continues_when_the_commit_is_given_up(bank, monkeypatch, caplog):
