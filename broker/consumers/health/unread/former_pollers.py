@@ -2,6 +2,8 @@
 
 That release has held neither what a poller had pulled, nor the queues that it had never read. It
 has stored only `TopicUse.POLLS`, so the group's next pull of each queue gives the position, once.
+Pollers that subscribe to no topic, as with Java's `assign`, have got no mark. They have offsets
+without a `TopicUse`, which this release stores first.
 """
 
 from collections.abc import Mapping
@@ -26,10 +28,15 @@ class FormerPollers:
         """Whether 0.10.0 has marked a group as a poller of a topic."""
         return self._node.query_offset(group, topic, TOPIC_USE_ID) == TopicUse.POLLS
 
-    def pulled(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
-        """Take pulls at these offsets, by queue id; the caller then replaces the mark."""
+    def lacks_mark(self, group: str, topic: str) -> bool:
+        """Whether 0.10.0 has stored only offsets, so that the members tell how a group reads."""
+        use = self._node.query_offset(group, topic, TOPIC_USE_ID)
+        return not use and bool(self._node.query_offsets(group, topic))
+
+    def pulled(self, group: str, topic: str, offsets: Mapping[int, int], *, polls: bool) -> None:
+        """Take pulls at these offsets, by queue id; the caller then stores the group's use."""
         node, end, read = self._node, self._reader.max_offset, dict[int, int]()
-        if self.is_marked(group, topic):
+        if self.is_marked(group, topic) or (polls and self.lacks_mark(group, topic)):
             rows, count = node.query_rows(group, topic), node.metadata.topics[topic].read_queue_nums
             before = {n: rows.get(row, 0) for n, row in enumerate(READ_BEFORE_IDS[:count])}
             self.unpulled[group, topic] = before

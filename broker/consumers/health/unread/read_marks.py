@@ -140,23 +140,23 @@ class ReadMarks(LeaderTask):
             if self._forward and not self._clients.subscription(group, topic):
                 self._forward(group, topic, {TOPIC_USE_ID: int(TopicUse.POLLERS)})
             return
-        self._pollers.pulled(group, topic, pulled)
+        members = self._clients.members(group)
+        if not members and self._pollers.lacks_mark(group, topic):
+            return  # its offsets hold the topic until its heartbeat arrives
+        polls = all(member.polls for member in members)
+        self._pollers.pulled(group, topic, pulled, polls=polls)
         if not self._is_new(group, topic):
-            self._store_pull(group, topic)
+            self._store_use(group, topic, polls=polls)
         elif (group, topic) not in self._beginning:
             self._beginning.add((group, topic))
-            self._begins.start(self._begin_use(group, topic))
+            self._begins.start(self._begin_use(group, topic, polls=polls))
 
-    async def _begin_use(self, group: str, topic: str) -> None:
+    async def _begin_use(self, group: str, topic: str, *, polls: bool) -> None:
         try:
             await self.before_start(group, topic)
-            self._store_pull(group, topic)
+            self._store_use(group, topic, polls=polls)
         finally:
             self._beginning.discard((group, topic))
-
-    def _store_pull(self, group: str, topic: str) -> None:
-        has_workers = not all(member.polls for member in self._clients.members(group))
-        self._store_use(group, topic, polls=not has_workers)
 
     async def before_join(self, group: str, member: Member) -> None:
         """Store a member's topics, and what others have read of those that are new to its group."""
@@ -220,6 +220,8 @@ class ReadMarks(LeaderTask):
         """Store how far groups had read, before their offsets are set to lower ones."""
         for (group, topic, queue_id), offset in offsets.items():
             queue = GroupQueue(group, topic, queue_id)
+            if not self._node.query_rows(group, topic):  # or it would look like a former poller
+                self.uses.store(group, topic, TopicUse.WORKERS)
             is_back = (self._node.query_offset(*queue) or 0) > offset and is_program(group)
             if is_back and await self._is_read(topic, [group]):
                 before, unfinished = (

@@ -29,8 +29,10 @@ async def held(site: Site, expected: dict[str, int]) -> None:
     await until(is_held, what=f"the holds {expected}")
 
 
-async def subscribe(site: Site, group: str, consume_type: str, model: str = "CLUSTERING") -> None:
-    command = heartbeat_request(f"{group}-1", group, "Orders", pops=False)
+async def subscribe(
+    site: Site, group: str, consume_type: str, model: str = "CLUSTERING", topic: str = "Orders"
+) -> None:
+    command = heartbeat_request(f"{group}-1", group, topic, pops=False)
     command.body = command.body.replace(b"CONSUME_PASSIVELY", consume_type.encode())
     command.body = command.body.replace(b"CLUSTERING", model.encode())
     await ask(site.brokers, command)
@@ -238,6 +240,28 @@ async def test_the_first_pull_of_a_former_poller_counts_as_read_once(site: Site)
     await pull(site, "export", 10, queue_id=1)
     await ask(site.brokers, send_request("Orders", queue_id=2))
     assert await holders(site) == {"export": 2 + 5 + 1}
+
+
+@alone
+@pytest.mark.parametrize(
+    ("consume_type", "is_former", "count"),
+    [("CONSUME_ACTIVELY", True, 2), ("CONSUME_ACTIVELY", False, 9), ("CONSUME_PASSIVELY", True, 9)],
+)
+async def test_a_former_poller_without_a_subscription_has_no_mark(
+    site: Site, consume_type, is_former, count
+) -> None:
+    app = await backlog(site)
+    await site.admin.create_group("flink")
+    if is_former:
+        await app.node.put_offsets({("flink", "Orders", 0): 1})
+    else:
+        await commit(site, "flink", 1)
+    await pull(site, "flink", 5)
+    assert await holders(site) == {"flink": 9}, "before its heartbeat, it may be a worker"
+    await subscribe(site, "flink", consume_type, topic="%RETRY%flink")
+    await pull(site, "flink", 8)
+    await pull(site, "flink", 10)
+    assert await holders(site) == {"flink": count}
 
 
 @alone
