@@ -12,6 +12,7 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.client.outbox.rows import Row, State, Values
 
 from . import statements
+from .schema import MYSQL
 
 BATCH_ROWS: Final = 1000
 BATCH_BYTES: Final = 8 << 20
@@ -63,6 +64,7 @@ def read_batch(db: sa.Connection, topic: str) -> tuple[list[Row], bool]:
     wanted = {"name": topic, "now_ms": wall_ms()}
     if overdue := db.scalars(statements.OVERDUE, wanted | {"count": WAKE_ROWS}).all():
         db.execute(statements.WAKE, {"ids": overdue, "now_ms": wanted["now_ms"]})
+    _hide_uncommitted_rows(db)
     with _by_indexes(db):
         ready = db.execute(statements.READY, {"name": topic, "count": BATCH_ROWS}).all()
     rows, size = [], 0
@@ -72,6 +74,12 @@ def read_batch(db: sa.Connection, topic: str) -> tuple[list[Row], bool]:
             break
     has_more = len(overdue) == WAKE_ROWS or len(ready) == BATCH_ROWS or len(rows) < len(ready)
     return _with_bodies(db, rows), has_more
+
+
+def _hide_uncommitted_rows(db: sa.Connection) -> None:
+    """Protect the next query; in MySQL, autocommit keeps the level of the engine or server."""
+    if db.dialect.name in MYSQL and db.get_isolation_level() == "READ UNCOMMITTED":
+        db.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
 
 @contextmanager

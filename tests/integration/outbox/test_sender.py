@@ -145,6 +145,18 @@ async def test_open_transactions_delay_no_other_row(db, group):
     assert sorted((await group.bodies())[50:]) == ["not cancelled", "slow"]
 
 
+@on_servers
+async def test_an_engine_with_dirty_reads_sends_no_uncommitted_row(db, group):
+    engine = db.engine.execution_options(isolation_level="READ UNCOMMITTED")
+    with engine.connect() as undecided:
+        sync.Outbox().send(undecided, "T", "rolled back")
+        send(db, "committed")
+        async with OutboxSender("shop", engine, group.names):
+            await until(group.bodies)
+            undecided.rollback()
+    assert await group.bodies() == ["committed"]
+
+
 async def test_a_sender_starts_without_tables_and_outlasts_the_broker(sqlite, group, caplog):
     TABLES.drop_all(sqlite.engine)
     await group.stop()
