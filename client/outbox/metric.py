@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Iterator
 from contextlib import suppress
 from functools import cache
-from typing import Final
+from typing import Final, Literal
 
 from prometheus_client import REGISTRY
 from prometheus_client.core import GaugeMetricFamily
@@ -16,8 +16,11 @@ NAME: Final = "ledgermq_outbox_oldest_due_seconds"
 _MEANING: Final = "Age of the oldest message that is due, and still in the outbox."
 _MAX_SOURCES: Final = 1000
 
-# The last age that each source has read, and the end of its validity.
-_ages = LastEntries[Hashable, tuple[float, int]](_MAX_SOURCES)
+# A writer reports only while it has messages to send, so its silence is no reason for an alert.
+type Role = Literal["sender", "writer"]
+
+# The last age that each source has read, the end of its validity, and the source's role.
+_ages = LastEntries[Hashable, tuple[float, int, Role]](_MAX_SOURCES)
 
 
 class _OldestDue(Collector):
@@ -26,8 +29,12 @@ class _OldestDue(Collector):
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         now_ms = mono_ms()
-        if ages := [age_s for age_s, until_ms in [*_ages.values()] if now_ms < until_ms]:
-            yield GaugeMetricFamily(NAME, _MEANING, max(ages))
+        valid = [(age_s, role) for age_s, until_ms, role in [*_ages.values()] if now_ms < until_ms]
+        if oldest := {role: age_s for age_s, role in sorted(valid)}:
+            family = GaugeMetricFamily(NAME, _MEANING, labels=["role"])
+            for role, age_s in oldest.items():
+                family.add_metric([role], age_s)
+            yield family
 
 
 @cache
@@ -36,7 +43,7 @@ def _register() -> None:
         REGISTRY.register(_OldestDue())
 
 
-def report(source: Hashable, age_s: float, *, valid_ms: int) -> None:
+def report(role: Role, source: Hashable, age_s: float, *, valid_ms: int) -> None:
     """Export an age for some time; a process that cannot read the table then exports none."""
-    _ages.put(source, (age_s, mono_ms() + valid_ms))
+    _ages.put(source, (age_s, mono_ms() + valid_ms, role))
     _register()

@@ -95,7 +95,7 @@ class Pump:
         """Start a task for each topic that needs one; return the time until the next poll."""
         if mono_ms() >= self._measure_ms:
             state = await self._database.call(store.read_state)
-            metric.report(id(self), state.age_s(wall_ms()), valid_ms=6 * MEASURE_MS)
+            metric.report("sender", id(self), state.age_s(wall_ms()), valid_ms=6 * MEASURE_MS)
             self._measure_ms = mono_ms() + MEASURE_MS
         # A sender without a name server must leave the lease to the others.
         await self._start_producer()

@@ -179,9 +179,9 @@ groups:
           description: "Start an OutboxSender, or read its log and the column error of the table ledgermq_outbox."
 
       - alert: LedgermqOutboxUnwatched
-        expr: max by (job) (max_over_time(ledgermq_outbox_oldest_due_seconds[1d])) unless max by (job) (ledgermq_outbox_oldest_due_seconds)
+        expr: max by (job) (max_over_time(ledgermq_outbox_oldest_due_seconds{role="sender"}[1d])) unless max by (job) (ledgermq_outbox_oldest_due_seconds{role="sender"})
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "No process of {{ $labels.job }} reports on its outbox any more"
+          summary: "No sender of {{ $labels.job }} reports on its outbox any more"
           description: "Its senders have stopped, or cannot reach the database."

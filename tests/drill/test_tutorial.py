@@ -163,7 +163,7 @@ def test_each_committed_order_is_handled_once(database, monkeypatch, capfd):
 
         check_orders(admin, customers.accepted.keys())
         assert "messaging_process_duration_seconds_bucket" in "".join(map(metrics, metrics_ports))
-        assert "\nledgermq_outbox_oldest_due_seconds " in metrics(sender_port)
+        assert '\nledgermq_outbox_oldest_due_seconds{role="sender"} ' in metrics(sender_port)
     assert [process.returncode for process in (web, sender, *workers)] == [0] * 4
     logs = capfd.readouterr().err
     assert "the database is unavailable" in logs

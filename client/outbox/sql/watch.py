@@ -61,7 +61,7 @@ def _look(identity: Hashable, read: Callable[[], State]) -> None:
         _log_failure(e)
         return
     now_ms = wall_ms()
-    metric.report(identity, state.age_s(now_ms), valid_ms=2 * LOOK_MS)
+    metric.report("writer", identity, state.age_s(now_ms), valid_ms=2 * LOOK_MS)
     if (unattended_s := state.unattended_s(now_ms)) >= UNATTENDED_S:
         _once.warning(
             "no outbox sender has worked for %d s, so messages wait in the table ledgermq_outbox."

@@ -180,7 +180,7 @@ async def test_a_sender_without_brokers_reports_the_age_and_blocks_no_other(sqli
             await until(lambda: lost._pump.problem) and await testing.drain_outbox(
                 lost, timeout=0.1
             )
-        assert REGISTRY.get_sample_value(metric.NAME) >= 99
+        assert REGISTRY.get_sample_value(metric.NAME, {"role": "sender"}) >= 99
         assert await testing.drain_outbox(OutboxSender("shop", sqlite.url, group.names), timeout=8)
 
 

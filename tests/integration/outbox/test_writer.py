@@ -123,7 +123,7 @@ def test_send_warns_once_if_no_sender_has_worked_for_long(db, caplog, row_s, lea
         send(db, "later")
         watch.wait_for_looks()
     assert caplog.text.count(WARNING) == warns
-    assert row_s <= REGISTRY.get_sample_value(metric.NAME) < row_s + 60
+    assert row_s <= REGISTRY.get_sample_value(metric.NAME, {"role": "writer"}) < row_s + 60
 
 
 def test_the_look_is_rare_and_cannot_fail_the_transaction(db):
