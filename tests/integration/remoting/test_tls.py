@@ -25,6 +25,7 @@ from ledgermq.base.net.tls.contexts import client_tls, server_tls
 from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.command import request, response
+from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from tests.support import until
@@ -452,6 +453,28 @@ async def test_the_end_of_a_certificate_is_logged_in_time(
         for _ in range(2):
             assert await ask(address, trusting(authority)) == "served"
     assert caplog.text.count("node.pem expires on ") == 1
+
+
+async def test_a_server_that_closes_at_the_end_of_a_handshake_ends_that_connection(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def close_meanwhile(connection: Connection) -> None:
+        opened(connection)
+        assert server._gate is not None
+        server._gate.close()  # it cancels the handshake's task, so asyncio closes again
+        connection.stop()
+
+    ended: list[Connection] = []
+    tls = server_tls(TlsSettings(authority.keys()))
+    server = RemotingServer(ProcessorRegistry(), host="127.0.0.1", tls=tls, on_close=ended.append)
+    opened = server._opened
+    monkeypatch.setattr(server, "_opened", close_meanwhile)
+    [port] = await server.start([0])
+    try:
+        assert await ask(f"127.0.0.1:{port}", trusting(authority)) != "served"
+        await until(lambda: ended, 10, "the end of the connection")
+    finally:
+        await server.close()
 
 
 def test_passwords_are_not_shown() -> None:
