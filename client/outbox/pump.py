@@ -29,6 +29,7 @@ log = get_logger(__name__)
 POLL_S: Final = 0.1
 RETRY_S: Final = 1.0
 MEASURE_MS: Final = 5000
+_LAST_POLL_S: Final = 1.0
 _STOP_S: Final = 5.0
 _LOG_AGAIN_MS: Final = 60_000
 _MAX_BATCHES: Final = 32
@@ -71,11 +72,13 @@ class Pump:
         """End the task of `run`; give the batches some time, so that their rows are deleted."""
         self._stopping.set()
         try:
+            # A cancelled statement may still take the lease, and its driver logs a traceback.
+            await asyncio.wait([running], timeout=_LAST_POLL_S)
             await cancel_all(running)
             if self._topics:
                 await asyncio.wait(self._topics.values(), timeout=_STOP_S)
         finally:
-            await cancel_all(*self._topics.values())
+            await cancel_all(running, *self._topics.values())
             await self._producer.close()
         for step in self._lease.release, self._database.close:
             with suppress(Exception):  # the lease and the connections also end by themselves

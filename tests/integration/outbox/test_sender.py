@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import threading
 from collections import defaultdict
 
 import pytest
@@ -10,12 +11,13 @@ import sqlalchemy as sa
 from prometheus_client import REGISTRY
 
 from ledgermq import Admin, InvalidArgument, OutboxSender, Producer, sync, testing
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.outbox import metric, pump
 from ledgermq.client.outbox.row_producer import QueuesChanged, RowProducer
 from ledgermq.client.outbox.sql import statements, store
 from ledgermq.client.outgoing import prepare_plain
 from tests.integration.broker.layout.pair import pair
-from tests.support import until
+from tests.support import until, wait_until
 from tests.support.databases import database
 from tests.support.ports import reserve_port
 
@@ -196,6 +198,20 @@ async def test_one_sender_works_and_another_continues_after_its_close(db, group)
         send(db, "b")
         await testing.drain_outbox(second, timeout=8)
     assert await group.bodies() == ["a", "b"]
+
+
+async def test_a_close_during_a_poll_releases_the_lease(sqlite, group, monkeypatch):
+    def is_slow(*args):
+        previous = take_lease(*args)
+        is_taken.set()
+        wait_until(sender._pump._stopping.is_set)
+        return previous
+
+    take_lease, is_taken = store.take_lease, threading.Event()
+    monkeypatch.setattr(store, "take_lease", is_slow)
+    async with OutboxSender("shop", sqlite.engine, group.names) as sender:
+        await until(is_taken.is_set)
+    assert sqlite.rows("SELECT until_ms FROM ledgermq_outbox_lease")[0][0] <= wall_ms()
 
 
 async def test_a_database_in_memory_can_only_be_drained(group):
