@@ -129,7 +129,7 @@ def test_the_users_own_limit_for_a_connection_stays(tmp_path, monkeypatch, lines
     assert link._connect_limit("machine")[1:] == limit
 
 
-@pytest.mark.parametrize(("prefix", "code"), [("/usr", 0), ("/homer", 0), ("/home/a/.local", 1)])
+@pytest.mark.parametrize(("prefix", "code"), [("/usr", 0), ("/homer", 0), ("/home/you/.local", 1)])
 def test_a_python_in_a_home_folder_does_not_count(prefix, code):
     program = f"import sys; sys.executable = '/usr/bin/none'; sys.base_prefix = {prefix!r}"
     command = [sys.executable, "-IS", "-c", f"{program}; {installer.PROBE}"]
