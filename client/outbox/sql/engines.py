@@ -83,20 +83,24 @@ class Database:
     """
 
     def __init__(self, database: Any) -> None:
-        self._is_own = True
+        is_own = True
         if isinstance(database, str | sa.URL):
             self.engine = _engine_of_url(database)
         elif is_of_django(database):
             self.engine = engine_of_django(database)
         elif isinstance(engine := getattr(database, "sync_engine", database), sa.Engine):
-            self.engine, self._is_own = engine, False
+            self.engine, is_own = engine, False
         else:
             raise WrongType(
                 f"a database of type {type(database).__name__}",
                 "Give SQLAlchemy's engine or URL, or Django's connection",
             )
         self.is_shared = shares_connections(self.engine)
-        self.needs_callers_loop = self.engine.dialect.is_async and not self._is_own
+        self.needs_callers_loop = self.engine.dialect.is_async and not is_own
+        # A blocking statement that hangs keeps its connection, so the application's pool would
+        # run empty. A pool with only one connection must be shared all the same.
+        self._borrows = self.is_shared and not is_own
+        self._pool = self.engine.pool if self._borrows else self.engine.pool.recreate()
         self._turns = asyncio.Semaphore(1 if self.engine.name == "sqlite" else _CONNECTIONS)
 
     async def call[**P, T](
@@ -109,7 +113,7 @@ class Database:
         """
 
         def run() -> T:
-            with self.engine.connect() as db:
+            with sa.Connection(self.engine, self._pool.connect()) as db:
                 _use_autocommit(db)
                 result = work(db, *args, **kwargs)
                 db.commit()  # an application's event may have begun a transaction all the same
@@ -119,9 +123,9 @@ class Database:
             return await self._without_blocking(run)
 
     async def close(self) -> None:
-        """Close the connections, unless the engine is the application's."""
-        if self._is_own:
-            await self._without_blocking(self.engine.dispose)
+        """Close the connections, unless they are the application's."""
+        if not self._borrows:
+            await self._without_blocking(self._pool.dispose)
 
     async def _without_blocking[T](self, work: Callable[[], T]) -> T:
         if not self.engine.dialect.is_async:

@@ -14,7 +14,7 @@ from ledgermq import Admin, InvalidArgument, OutboxSender, Producer, sync, testi
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.outbox import metric, pump
 from ledgermq.client.outbox.row_producer import QueuesChanged, RowProducer
-from ledgermq.client.outbox.sql import statements, store
+from ledgermq.client.outbox.sql import engines, statements, store
 from ledgermq.client.outgoing import prepare_plain
 from tests.integration.broker.layout.pair import pair
 from tests.support import until, wait_until
@@ -212,6 +212,20 @@ async def test_a_close_during_a_poll_releases_the_lease(sqlite, group, monkeypat
     async with OutboxSender("shop", sqlite.engine, group.names) as sender:
         await until(is_taken.is_set)
     assert sqlite.rows("SELECT until_ms FROM ledgermq_outbox_lease")[0][0] <= wall_ms()
+
+
+async def test_statements_that_hang_take_no_connection_of_the_application(sqlite, monkeypatch):
+    def hangs(db):
+        hanging.append(db)
+        wait_until(sender._pump._stopping.is_set)
+
+    hanging = []
+    monkeypatch.setattr(store, "read_state", hangs)
+    monkeypatch.setattr(engines, "TIMEOUT_S", 0.02)
+    sender = OutboxSender("shop", sqlite.engine, f"127.0.0.1:{reserve_port()}")
+    async with sender:
+        await until(lambda: len(hanging) > 1)
+        assert sqlite.engine.pool.checkedout() == 0
 
 
 async def test_a_database_in_memory_can_only_be_drained(group):
