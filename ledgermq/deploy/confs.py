@@ -74,7 +74,16 @@ def home_of(name: str) -> Path:
 
 def store_of(name: str, data_dir: str) -> Path:
     """Return the place for the store of a new broker with this file."""
-    return Path(data_dir, Path(name).stem) if data_dir else home_of(name) / "store"
+    return Path(data_dir or STATE, Path(name).stem, "store")
+
+
+def own_folder(name: str, store: Path) -> Path:
+    """Return the folder that belongs to the broker with this file and this store.
+
+    A place of `store_of` lies inside such a folder. So an operator can move the store away, and the
+    broker's user can create the next one, also in a restore.
+    """
+    return store.parent if store == store_of(name, str(store.parent.parent)) else store
 
 
 def _broker(plan: Plan, group: Group, host: str) -> list[str]:

@@ -8,7 +8,7 @@ from typing import Final
 from ledgermq.base.config.keys import Apply
 from ledgermq.client.profile import PROFILE_VARIABLE
 
-from .confs import DASHBOARD_CONF, home_of, kind_of
+from .confs import DASHBOARD_CONF, home_of, kind_of, own_folder
 from .keys import names_of
 
 # systemd reads drop-ins in the order of their names, so an operator's own ones take precedence.
@@ -30,8 +30,9 @@ def outside(name: str, values: Mapping[str, str], rule: Apply) -> dict[str, Path
 def text_of(name: str, values: Mapping[str, str]) -> bytes | None:
     """Return the drop-in for the server with this file; None if it needs none."""
     stores = outside(name, values, Apply.STORE_FOLDER).values()
+    written = [own_folder(name, store) for store in stores]
+    written += outside(name, values, Apply.SHARED_FOLDER).values()
     # The "-" lets a broker start while its archive is not mounted.
-    written = [*stores, *outside(name, values, Apply.SHARED_FOLDER).values()]
     service = [f"ReadWritePaths={_quoted(f'-{path}')}" for path in written]
     if name == DASHBOARD_CONF and (profile := values.get(PROFILE_VARIABLE)):
         service.append(f"Environment={_quoted(f'{PROFILE_VARIABLE}={profile}')}")

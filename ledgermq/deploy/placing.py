@@ -19,7 +19,7 @@ from ledgermq.tooling.errors import CommandError
 
 from . import drop_ins, service
 from .bundle import Files, values_in
-from .confs import CA_FILE, ETC, INSTALL, STATE, home_of, kind_of
+from .confs import CA_FILE, ETC, INSTALL, STATE, home_of, kind_of, own_folder
 from .service import USER
 
 # The prefix of the copies that the servers check. They lie beside the files, for relative paths.
@@ -43,7 +43,7 @@ def check_folders(confs: Files) -> None:
     for name, conf in confs.items():
         for rule in Apply.STORE_FOLDER, Apply.SHARED_FOLDER:
             for key, path in drop_ins.outside(name, values_in(conf), rule).items():
-                needed = path.parent if rule == Apply.STORE_FOLDER else path
+                needed = own_folder(name, path).parent if rule == Apply.STORE_FOLDER else path
                 if not needed.is_dir():
                     raise CommandError(
                         f"{name} has {key}={path}, but this machine has no folder {needed}. Mount"
@@ -67,9 +67,10 @@ def make_folders(user: pwd.struct_passwd, installation: Path, confs: Files) -> N
         if not home.stat().st_uid:  # it may also be the mount point of a new disk
             os.chown(home, *owner)
         for store in drop_ins.outside(name, values_in(conf), Apply.STORE_FOLDER).values():
-            _make_folder(store, 0o750)
-            if {path.name for path in store.iterdir()} <= {"lost+found"}:
-                os.chown(store, *owner)
+            for folder in own_folder(name, store), store:
+                _make_folder(folder, 0o750)
+                if {path.name for path in folder.iterdir()} <= {"lost+found"}:
+                    os.chown(folder, *owner)
 
 
 def place(name: str, data: bytes, user: pwd.struct_passwd) -> None:

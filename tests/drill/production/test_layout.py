@@ -88,7 +88,7 @@ def test_the_folder_describes_the_whole_cluster(site):
     )
     site.type('export LEDGERMQ_PROFILE="$PWD/prod/operator.profile"')
     site.type("mqadmin updateTopic -c RaftCluster -t T; mqadmin sendMessage -t T -p first")
-    site.at(MACHINES[1], "ls /data/broker/dledger-n1 /data/RaftNode01/dledger-n1")
+    site.at(MACHINES[1], "ls /data/broker/store/dledger-n1 /data/RaftNode01/store/dledger-n1")
     assert len(site.at(NEW, "ps -u ledgermq -o args=").splitlines()) == 1
     assert "RaftNode01" in dashboard_page(site, MACHINES[2])
     for group, unit in ("RaftNode00", "broker"), ("RaftNode01", "RaftNode01"):
@@ -104,7 +104,7 @@ def test_the_folder_describes_the_whole_cluster(site):
     empty_machine(site, FIFTH)
     site.type(f"ledgermq init prod {MACHINES[0]} {MACHINES[1]} {FIFTH} --data-dir /data")
     assert site.apply().count(f"n4 at {FIFTH} replaces n2") == 4
-    site.at(FIFTH, "ls /data/broker/dledger-n4 /data/RaftNode01/dledger-n4")
+    site.at(FIFTH, "ls /data/broker/store/dledger-n4 /data/RaftNode01/store/dledger-n4")
     assert not site.at(MACHINES[2], "ps -u ledgermq -o args= || true")
     assert "RaftNode01" in dashboard_page(site, FIFTH)
 

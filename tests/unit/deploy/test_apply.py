@@ -422,7 +422,7 @@ def test_a_store_is_found_with_its_file_and_without(tmp_path, monkeypatch):
     monkeypatch.setattr(confs, "STATE", tmp_path)
     data = str(tmp_path / "data")
     assert on_machine._store("broker.conf", None, data) == ""
-    for store in tmp_path / "data/broker", tmp_path / "broker/store":
+    for store in tmp_path / "data/broker/store", tmp_path / "broker/store":
         (store / "dledger-n0").mkdir(parents=True)
         assert on_machine._store("broker.conf", None, data) == str(store)
         assert on_machine._store("broker.conf", b"storePathRootDir=%b" % store, "") == str(store)

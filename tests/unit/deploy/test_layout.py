@@ -60,14 +60,14 @@ def test_only_a_folder_with_a_layout_is_closed_to_the_last_release(run, fleet):
 def test_a_store_stays_where_it_is_and_a_replacement_gets_the_data_disk(run, fleet):
     stores = {"broker.conf": "/var/lib/ledgermq/broker/store"}
     run("init", "prod", "--data-dir", "/data/")
-    assert future(fleet)["broker.conf"]["storePathRootDir"] == "/data/broker"
+    assert future(fleet)["broker.conf"]["storePathRootDir"] == "/data/broker/store"
     fleet = {machine: replace(facts, stores=stores) for machine, facts in fleet.items()}
     with pytest.raises(CommandError, match="has a store in /var/lib/ledgermq/broker/store"):
         differences(fleet)
     run("init", "prod", *HOSTS[:2], "new", "--data-dir", "", "--data-dir", "new=/ssd")
     assert "storePathRootDir" not in differences(fleet).edits[1].changes
-    assert future(fleet, 2)["broker.conf"]["storePathRootDir"] == "/ssd/broker"
-    assert broker("n3")["storePathRootDir"] == "/ssd/broker"
+    assert future(fleet, 2)["broker.conf"]["storePathRootDir"] == "/ssd/broker/store"
+    assert broker("n3")["storePathRootDir"] == "/ssd/broker/store"
 
 
 def test_a_store_that_was_put_on_the_data_disk_by_hand_stays(run, fleet):
@@ -99,17 +99,30 @@ def test_the_drop_in_follows_from_the_file():
     assert [service.is_unit_of(path, name) for name in ("b.conf", "b2.conf")] == [True, False]
 
 
-def test_a_store_gets_a_folder_only_on_a_disk_that_is_there(tmp_path, monkeypatch):
+def test_the_service_may_create_a_store_again_on_a_data_disk():
+    store = confs.store_of("RaftNode01.conf", "/data")
+    text = drop_ins.text_of("RaftNode01.conf", {"storePathRootDir": str(store)}).decode()
+    assert f'RequiresMountsFor="{store}"' in text
+    assert f'ReadWritePaths="-{store.parent}"' in text
+    assert store.parent == Path("/data/RaftNode01")
+
+
+@pytest.mark.parametrize("folders", [["data/mine"], ["data/broker", "data/broker/store"]])
+def test_a_store_gets_a_folder_only_on_a_disk_that_is_there(tmp_path, monkeypatch, folders):
     for name in "ETC", "STATE", "INSTALL":
         monkeypatch.setattr(placing, name, tmp_path / name)
     monkeypatch.setattr(confs, "STATE", tmp_path / "STATE")
     user = pwd.struct_passwd(("ledgermq", "", os.getuid(), os.getgid(), "", "/", ""))
-    files = {"broker.conf": b"storePathRootDir=%b/data/broker" % tmp_path}
+    files = {"broker.conf": b"storePathRootDir=%b" % (tmp_path / folders[-1])}
     with pytest.raises(CommandError, match=f"has no folder {tmp_path}/data. Mount"):
         placing.make_folders(user, tmp_path, files)
     (tmp_path / "data").mkdir()
+    given = set()
+    monkeypatch.setattr(os, "chown", lambda path, *_: given.add(path))
     placing.make_folders(user, tmp_path, files)
-    assert (tmp_path / "data/broker").stat().st_mode & 0o777 == 0o750
+    assert {(tmp_path / each).stat().st_mode & 0o777 for each in folders} == {0o750}
+    on_the_disk = {path for path in given if path.is_relative_to(tmp_path / "data")}
+    assert on_the_disk == {tmp_path / each for each in folders}
     with pytest.raises(CommandError, match=f"has no folder {tmp_path}/nfs. Mount"):
         placing.check_folders({"broker.conf": b"tieredStoreFilePath=%b/nfs" % tmp_path})
 
