@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import Counter, OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import takewhile
 
 from ledgermq.client.errors import SendTimeout
@@ -43,6 +45,7 @@ class KeyTurns:
     def __init__(self) -> None:
         self.held = Counter[TopicKey]()
         self._queues: dict[TopicKey, OrderedDict[Turn, None]] = {}
+        self._leaving: list[Turn] | None = None
 
     def join(self, key: TopicKey) -> Turn:
         """Return the turn of a commit; call `leave` afterwards. Without a key it never waits."""
@@ -64,6 +67,9 @@ class KeyTurns:
 
     def leave(self, turn: Turn) -> None:
         """Remove a turn, and start those that have waited only for it."""
+        if self._leaving is not None:
+            self._leaving.append(turn)
+            return
         if (turns := self._queues.get(key := turn.key)) is None:
             return
         del turns[turn]
@@ -77,6 +83,17 @@ class KeyTurns:
             next(iter(turns)).end_wait(has_come=True)
         else:
             del self._queues[key]
+
+    @contextmanager
+    def kept(self) -> Iterator[None]:
+        """Let turns leave only at the end of the block, so that no waiting one starts in it."""
+        self._leaving = leaving = []
+        try:
+            yield
+        finally:
+            self._leaving = None
+            for turn in leaving:
+                self.leave(turn)
 
     async def wait_while_advancing(self, turn: Turn, timeout_ms: int) -> None:
         """Wait for the turn of a commit, unless one earlier turn takes the whole timeout."""

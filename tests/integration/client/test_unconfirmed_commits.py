@@ -170,7 +170,13 @@ async def test_the_key_continues_when_the_commit_is_given_up(bank, monkeypatch, 
     assert "has no confirmed commit" in caplog.text
 
 
-async def test_closing_ends_the_waits(bank, caplog):
+async def test_closing_ends_the_waits(bank, caplog, monkeypatch):
+    async def close_slowly():
+        await asyncio.sleep(0.1)  # a later message could overtake in this time
+        await close_routes()
+
+    close_routes = bank.producer._instance.routes.close
+    monkeypatch.setattr(bank.producer._instance.routes, "close", close_slowly)
     await bank.commit("1", fails=True)
     waiting = [asyncio.create_task(LATER[later](bank)) for later in ("block", "send", "many")]
     await until(lambda: bank.waiting() == 4)
