@@ -127,7 +127,7 @@ async def test_damaged_entry_stops_only_the_leader(tmp_path: Path) -> None:
         m.cache_bytes = 1000
     async with running(group):
         leader = await group.leader()
-        behind = group.followers(leader)[0]
+        behind, other = group.followers(leader)
         await behind.close()
         end = leader.put(*[b"%d" % i * 100 for i in range(50)])
         await group.committed(end)
@@ -135,9 +135,11 @@ async def test_damaged_entry_stops_only_the_leader(tmp_path: Path) -> None:
         await group.committed(end + 3)
         path, at, _ = place(leader.log.ledger, 20)
         flip(path, at + 60)
+        await other.close()  # on a busy machine it could become the leader, and serve the entry
         await behind.start()
         await until(lambda: leader.stops, what="the leader stops")
         assert str(path) in str(leader.stops[0])
+        await other.start()
         new = await group.leader(other_than=leader)
         await group.committed(new.put(b"y"), [m for m in group if m is not leader])
 

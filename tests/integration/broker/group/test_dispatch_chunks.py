@@ -96,8 +96,10 @@ def all_units(app: BrokerApp) -> dict[tuple[str, int], list[Unit]]:
 async def compare_with_a_copy(group: Brokers, watch: Watch, patch: pytest.MonkeyPatch) -> None:
     """Check that a copy of the node, built from the log entry by entry, has the same state."""
     app = await group.leader()
+    # The row of a consumer group's first pull follows the reply.
+    await until(lambda: not app.node.pending_count)
+    await until(lambda: app.dispatcher.applied == app.log.ledger.end_index)
     end = app.dispatcher.applied
-    assert end == app.log.ledger.end_index
     with patch.context() as one_by_one:
         one_by_one.setattr(dispatch, "_CHUNK_BYTES", 1)
         async with app.dispatcher._keeper._busy:

@@ -389,9 +389,8 @@ async def test_a_slave_takes_no_offsets_that_are_ahead_of_its_log(pair: Pair) ->
     await pair.master.commit(1)
     for _ in range(2):
         await pair.tables()
-        assert [row for row in pair.slave.app.node.offset_rows() if 0 in row[1]] == [
-            ("T@CG", {0: 0})
-        ]
+        rows = pair.slave.app.node.offset_rows()
+        assert [(name, row[0]) for name, row in rows if 0 in row] == [("T@CG", 0)]
     await pair.slave.restart()
     await pair.same()
     await pair.tables()

@@ -289,7 +289,7 @@ async def test_on_a_full_disk_sends_get_14_and_offsets_stay_dense(
             assert "no room" in (reply.remark or "")
         assert await group.send("T") == 1
         assert [m.queue_offset for m in await pull_all(group, "T")] == [0, 1]
-        assert app.node.pending_count == 0
+        await until(lambda: app.node.pending_count == 0)  # the pull's row follows its reply
 
 
 async def test_written_appends_keep_offsets_when_rest_is_refused(

@@ -31,6 +31,8 @@ async def test_deleted_account_leaves_each_node_or_the_error_names_it(tmp_path):
         table = group.name_servers[0].server.table
         await until(lambda: len(table.member_group(GROUP).broker_addrs) == 3)
         follower = (await group.followers())[0].config
+        # On a busy machine, the relay's first request to the name server can time out.
+        await until(lambda: relayed.relay._directory.group_at(relayed.port))
         assert (await relayed.ask(signed(ADMIN, send_request("T")))).code == 0
         assert (await delete(APP, READER))[:2] == (ResponseCode.NO_PERMISSION, 3)
         assert await delete(APP, lmqNode=follower.address) == (0, 2, None)
