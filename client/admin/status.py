@@ -184,12 +184,15 @@ class BrokerStatus:
 
     @property
     def members(self) -> dict[str, str]:
-        """At a leader, the address of each member; "" for a learner that it cannot reach."""
+        """This node and, at a leader, the other members, each with its listed address or "".
+
+        `reached_at` is no source: a node also dials the IP address from which a member connects.
+        """
         listed = dict(
             peer.partition("-")[::2] for peer in self.table.get(route.PEERS, "").split(";")
         )
         away = dict(peer.partition(" at ")[::2] for peer in self.unreachable)
-        known = away | self.reached_at | {self.node: listed.get(self.node, "")}
+        known = away | {self.node: listed.get(self.node, "")}
         return {node: known.get(node, "") for node in sorted({self.node, *self.match_indexes})}
 
     @property

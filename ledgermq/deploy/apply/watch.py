@@ -84,10 +84,11 @@ def look(name: str) -> GroupState:
     if not (leader := poll.leader):
         return _without_leader(name, list(poll.errors.values()))
     status = leader.status
+    claimed = {node: each.status.members.get(node) for node, each in poll.members.items()}
     return GroupState(
         status.node,
         is_registered=True,
-        members=status.members,
+        members={node: claimed.get(node) or at for node, at in status.members.items()},
         voters=sorted({status.node, *status.peers} - {*status.learners}),
         troubles=group.troubles(poll),
         behind={node: status.last_index - index for node, index in status.match_indexes.items()},

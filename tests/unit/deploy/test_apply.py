@@ -20,7 +20,7 @@ from ledgermq.base.config.values import Secret
 from ledgermq.base.release import OLDEST_PEER_VERSION
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.deploy import confs
-from ledgermq.deploy.apply import link, on_machine, package, patience, review
+from ledgermq.deploy.apply import link, on_machine, package, patience, review, watch
 from ledgermq.deploy.apply.differences import Differences
 from ledgermq.deploy.apply.edits import edits_of
 from ledgermq.deploy.apply.facts import Facts, Progress, Server
@@ -369,16 +369,21 @@ def test_a_key_that_can_cut_off_clients_gets_a_warning(fleet):
     assert [*differences(fleet).warnings()] == ["The change of maxMessageSize can cut off clients."]
 
 
-def test_the_members_come_from_the_leaders_status(run, fleet):
+def test_the_members_have_their_listed_addresses_and_not_the_dialled_ones(run, fleet, monkeypatch):
     run("init", "prod", *HOSTS, "d", "e")
     table = {
         "dLegerSelfId": "n0",
         "dLegerPeers": ";".join(PEERS),
         "dLegerMatchIndexes": "n1:9 n2:9 n3:0 n9:0",
-        "dLegerReachedAt": "n1-mq-1:20911",
+        "dLegerReachedAt": "n1-10.0.0.1:20911 n3-10.0.0.3:20911",
         "dLegerUnreachable": "n2 at [fd00::2]:20911",
     }
-    found = entries_of(read_wish(PROD).plan.groups[0], BrokerStatus(table).members)
+    moved = {"dLegerSelfId": "n1", "dLegerPeers": f"{PEERS[0]};n1-mq-1:20911"}
+    members = {t["dLegerSelfId"]: SimpleNamespace(status=BrokerStatus(t)) for t in (table, moved)}
+    poll = SimpleNamespace(leader=members["n0"], members=members)
+    group = SimpleNamespace(poll=lambda: poll, troubles=lambda _: {})
+    monkeypatch.setitem(watch._groups, "RaftNode00", group)
+    found = entries_of(read_wish(PROD).plan.groups[0], watch.look("RaftNode00").members)
     assert found == [PEERS[0], "n1-mq-1:20911", "n2-[fd00::2]:20911", "n3-d:20911", "n9"]
 
 
