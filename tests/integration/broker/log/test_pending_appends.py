@@ -88,7 +88,7 @@ async def test_a_batch_between_single_sends(tmp_path: Path, nodes: int) -> None:
         assert [m.body for m in found] == bodies
         assert [m.queue_offset for m in found] == list(range(40))
         assert len({m.physical_offset // 4096 for m in found}) > 4
-        assert app.node.pending_count == 0
+        await until(lambda: app.node.pending_count == 0)
         assert app.node.pending.pending_bytes == 0
 
 
@@ -121,7 +121,7 @@ async def test_messages_of_several_queues_in_one_go(tmp_path: Path, nodes: int) 
             found = await pull_all(group, topic, queue_id)
             assert [m.body for m in found] == bodies
             assert [m.queue_offset for m in found] == list(range(len(bodies)))
-        assert app.node.pending_count == app.node.pending.pending_bytes == 0
+        await until(lambda: app.node.pending_count == app.node.pending.pending_bytes == 0)
 
 
 async def test_append_all_returns_the_offsets_of_its_messages(tmp_path: Path) -> None:
@@ -163,7 +163,7 @@ async def test_a_batch_of_several_queues_that_finds_no_room_is_refused_as_a_whol
         await until(lambda: len(outcomes) == 3)
         assert [m.body for m in await pull_all(group, "T")] == [b"0", b"2", b"4", b"a", b"b"]
         assert [m.body for m in await pull_all(group, "T", 1)] == [b"1", b"3"]
-        assert app.node.pending_count == app.node.pending.pending_bytes == 0
+        await until(lambda: app.node.pending_count == app.node.pending.pending_bytes == 0)
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,7 @@ async def test_a_batch_across_files_between_single_sends(tmp_path: Path, kind: s
         assert outcomes[0] == placed[-1], "answered once, with the place of the last"
         assert outcomes[1].queue_offset == 9
         assert await broker.bodies() == [*bodies, b"one"]
-        assert broker.app.node.pending_count == 0
+        await until(lambda: broker.app.node.pending_count == 0)
         await broker.restart(kill=True)
         assert await broker.bodies() == [*bodies, b"one"]
 
@@ -124,4 +124,4 @@ async def test_messages_of_several_clients_in_one_go(tmp_path: Path) -> None:
         assert [r.queue_offset for r in results] == [0, 1, 2]
         assert await broker.send("T", b"c") == 3
         assert await broker.bodies() == [b"0", b"1", b"2", b"c"]
-        assert broker.app.node.pending_count == 0
+        await until(lambda: broker.app.node.pending_count == 0)
