@@ -87,7 +87,7 @@ class KeyTurns:
     @contextmanager
     def kept(self) -> Iterator[None]:
         """Let turns leave only at the end of the block, so that no waiting one starts in it."""
-        self._leaving = leaving = []
+        self._leaving = leaving = list[Turn]()
         try:
             yield
         finally:
