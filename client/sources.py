@@ -1,6 +1,6 @@
 """The one place that chooses name servers, keys and TLS settings which no argument has given.
 
-docs/reference/deployment.md, "Profiles", has the precedence.
+docs/deploy.md, "Profiles", has the precedence.
 """
 
 import os

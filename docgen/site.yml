@@ -45,23 +45,17 @@ nav:
   - Guides:
       - Programs: [python.md, outbox.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, drills.md, chaos.md, raft.md]
       - Clusters:
-          [deploy.md, containers.md, security.md, failover.md, relay.md, site-loss.md, migrate.md]
+          [deploy.md, by-hand.md, containers.md, security.md, failover.md, relay.md, site-loss.md, migrate.md]
       - Operations:
           [operate.md, dashboard.md, upgrade.md, membership.md, backup.md, archive.md, retention.md,
            scale.md, troubleshooting.md]
   - Concepts: [concepts.md, guarantees.md, performance.md]
   - Reference:
-      [reference/commands.md, reference/deployment.md, reference/deploy-by-hand.md,
-       reference/change-by-hand.md,
-       reference/secure-by-hand.md, reference/guarantees.md, reference/python-api.md, reference/raft-api.md,
-       config.md, reference/environment.md,
-       reference/metrics.md, reference/limits.md, reference/topics.md, reference/python-clients.md,
-       reference/keys.md, reference/lite-topics.md, reference/leases.md, reference/clients.md,
-       reference/failover.md, reference/consumer-health.md,
-       reference/celery-transport.md, reference/chaos.md,
-       reference/access-control.md, reference/group-address.md, reference/helm-chart.md, reference/relay.md,
-       reference/web-consoles.md, reference/recovery.md, reference/migration.md, reference/differences.md,
-       reference/mixed-versions.md, reference/known-faults.md, changelog.md]
+      [reference/commands.md, reference/python-api.md, reference/raft-api.md, config.md,
+       reference/environment.md, reference/metrics.md, reference/limits.md, reference/topics.md,
+       reference/python-clients.md, reference/keys.md, reference/lite-topics.md, reference/leases.md,
+       reference/clients.md, reference/celery-transport.md, reference/chaos.md, reference/helm-chart.md,
+       reference/web-consoles.md, reference/differences.md, reference/known-faults.md, changelog.md]
   - Internals:
       - contributing.md
       - security-policy.md

@@ -39,7 +39,7 @@ def peer_security(config: BrokerConfig, access: Access) -> PeerSecurity:
     if needs_certificate and not (has_tls and client):
         raise CallerError(
             "peerNeedsCertificate=true needs TLS. Set tls.server.mode and the certificates as"
-            " docs/reference/secure-by-hand.md says, and not tls.enable=false"
+            " docs/by-hand.md says, and not tls.enable=false"
         )
     auth = ("require" if is_enforced else "optional") if needs_certificate else ""
     return PeerSecurity(
@@ -70,7 +70,7 @@ def _secret(config: BrokerConfig, access: Access) -> SharedSecret | None:
         raise CallerError(
             f"with accounts, the brokers named {config.broker_name} need a secret for their"
             " replication. Give plain_acl.yml an account with `admin: true` and no lists of"
-            " permissions, or set peerSecretFile (docs/reference/secure-by-hand.md)"
+            " permissions, or set peerSecretFile (docs/by-hand.md)"
         )
     return SharedSecret(read)  # It is empty, so no slave can prove it.
 

@@ -84,7 +84,7 @@ class ServiceKeys:
     acl_enable: bool = key(
         "aclEnable", v.boolean, False,
         "Serve only the accounts and addresses of plain_acl.yml, which is in $ROCKETMQ_HOME/conf or"
-        " beside the configuration file; see reference/secure-by-hand.md", important=True,
+        " beside the configuration file; see by-hand.md", important=True,
         apply=Apply.RESTRICTS,
     )  # fmt: skip
     namesrv_addr: tuple[str, ...] = key(

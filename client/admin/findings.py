@@ -265,7 +265,7 @@ class GroupFinding:
             print(finding.problem, finding.evidence, finding.repair, finding.stack)
 
     Attributes:
-        kind: such as "blocking_message"; docs/reference/consumer-health.md lists all.
+        kind: such as "blocking_message"; docs/operate.md lists all.
         problem, cause, evidence, repair: the sentences that `mqadmin doctor` prints.
         queues: those that it concerns.
         clients: the ids of the clients that it concerns, shortened to 255 characters.

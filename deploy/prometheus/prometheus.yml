@@ -1,5 +1,5 @@
 # Scrapes the cluster that `ledgermq start` runs on this machine. `ledgermq init` writes the job for its
-# cluster. For docs/reference/deploy-by-hand.md, use the targets at the end of this file.
+# cluster. For docs/by-hand.md, use the targets at the end of this file.
 global:
   scrape_interval: 15s
 

@@ -43,7 +43,7 @@ def check_cluster(bundle: Path, files: Files, present: Files, *, needs_ca: bool 
         raise CommandError(
             f"This machine belongs to a cluster with another CA, so nothing of {bundle} was"
             " installed. Use a bundle of that cluster. If its folder is lost, `ledgermq init"
-            " --recover` writes it again; see docs/reference/deployment.md."
+            " --recover` writes it again; see docs/deploy.md."
         )
     if own.node and own.node != wanted.node:
         raise CommandError(

@@ -35,7 +35,7 @@ PYTHON_ADVICE: Final = (
 )
 INSTALL_ADVICE: Final = (
     f"Install ledgermq with a Python outside the home folders: python3.14 -m venv {INSTALL}-1, and"
-    f" then {INSTALL}-1/bin/pip install. See docs/installation.md and docs/reference/deployment.md."
+    f" then {INSTALL}-1/bin/pip install. See docs/installation.md and docs/deploy.md."
 )
 
 

@@ -26,11 +26,11 @@ class Restriction(NamedTuple):
 
 _ACCOUNTS: Final = (
     "Write aclEnable=true and the accounts into plain_acl.yml"
-    " (docs/reference/secure-by-hand.md), then remove this line"
+    " (docs/by-hand.md), then remove this line"
 )
 _NO_USERS: Final = f"Only brokers and mqproxy have users. {_ACCOUNTS}"
 _NO_EXCEPTIONS: Final = "Every request is checked: give its clients a user, and remove the line"
-_CERTIFICATE: Final = "Write the key {} (docs/reference/secure-by-hand.md)"
+_CERTIFICATE: Final = "Write the key {} (docs/by-hand.md)"
 _NO_SUBSTITUTE: Final = "Nothing here replaces it: remove the line if the broker may run without"
 
 RESTRICTIONS: Final[dict[str, Restriction]] = {
@@ -48,7 +48,7 @@ RESTRICTIONS: Final[dict[str, Restriction]] = {
         "false",
         "only known accounts are served",
         "Remove this line: authenticationEnabled=true does that with users, and aclEnable=true with"
-        " the accounts of a file (docs/reference/secure-by-hand.md)",
+        " the accounts of a file (docs/by-hand.md)",
     ),
     "enableNetWorkFlowControl": Restriction(
         "false", "pulls are refused when the network is busy", _NO_SUBSTITUTE

@@ -82,7 +82,7 @@ class InnerKeys:
     inner_accepted_credentials: Credentials | None = key(
         "innerAcceptedCredentials", inner_credentials, None,
         "Further inner credentials that the server accepts but does not sign with, so that they can"
-        " be changed without an outage; see reference/secure-by-hand.md", ours=True,
+        " be changed without an outage; see by-hand.md", ours=True,
         apply=Apply.SECRET,
     )  # fmt: skip
 

@@ -1,4 +1,4 @@
-"""The commands of docs/reference/deploy-by-hand.md and later pages, on hosts with systemd."""
+"""The commands of docs/by-hand.md and later pages, on hosts with systemd."""
 
 import re
 import shutil
@@ -22,7 +22,9 @@ pytestmark = [
     pytest.mark.skipif(bool(missing()), reason=missing()),
 ]
 
-BY_HAND = "reference/deploy-by-hand.md"
+BY_HAND = "by-hand.md"
+# The heading at which that page turns from a new cluster to its changes.
+CHANGES = "## Upgrade"
 MQADMIN = "/opt/ledgermq/bin/mqadmin"
 FIRST, SECOND, LOST, NEW = (f"192.168.0.{n}" for n in (11, 12, 13, 14))
 PROMETHEUS = "deploy/prometheus/prometheus.yml"
@@ -55,13 +57,13 @@ def lan(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lan]:
     opened.close()
 
 
-def type_page(lan: Lan, page: str) -> list[str]:
+def type_page(lan: Lan, page: str, start: str = "", end: str = "") -> list[str]:
     """Type the blocks that begin with "# on" and machines; return what each printed.
 
     One that looks at the group or changes it waits until the group has a leader.
     """
     shown = []
-    for block in blocks_of(ROOT / "docs" / page):
+    for block in blocks_of(ROOT / "docs" / page, start, end):
         machines = ON_MACHINES.match(block.text)
         if not machines:
             continue
@@ -128,7 +130,7 @@ def check_monitoring(host: Host) -> None:
 
 
 def test_from_the_installation_to_a_restored_backup(lan: Lan) -> None:
-    assert any("BODY: Hello group" in text for text in type_page(lan, BY_HAND))
+    assert any("BODY: Hello group" in text for text in type_page(lan, BY_HAND, end=CHANGES))
 
     first = lan.host(FIRST)
     check_monitoring(first)
@@ -141,8 +143,8 @@ def test_from_the_installation_to_a_restored_backup(lan: Lan) -> None:
     ready = "until /opt/ledgermq/bin/ledgermq ready; do sleep 1; done"
     assert "mqbroker 127.0.0.1:10911 is ready" in lan.host(leader).type(ready, "back")
 
-    for page in ("reference/change-by-hand.md", "backup.md"):
-        type_page(lan, page)
+    type_page(lan, BY_HAND, start=CHANGES)
+    type_page(lan, "backup.md")
     wait_until(lambda: leader_at(first), 60, "a leader of the restored group")
     assert f"{leader_at(first)}:10911" in first.type(f"{MQADMIN} groupStatus -b RaftNode00", "end")
     assert "BODY: Hello group" in first.type(f"{MQADMIN} consumeMessage -t TopicTest", "end")

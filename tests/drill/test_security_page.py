@@ -1,4 +1,4 @@
-"""The blocks of docs/reference/secure-by-hand.md, run in order by a reader."""
+"""The blocks about security in docs/by-hand.md, run in order by a reader."""
 
 import pytest
 
@@ -11,8 +11,9 @@ pytestmark = pytest.mark.slow
 
 def test_a_private_authority_and_a_group_that_takes_only_tls(reader: Reader) -> None:
     reader.install()
-    page = ROOT / "docs" / "reference" / "secure-by-hand.md"
-    printed = "".join(reader.type(block, page.name) for block in blocks_of(page))
+    page = ROOT / "docs" / "by-hand.md"
+    blocks = blocks_of(page, start="## Enable accounts and ACL in a running cluster")
+    printed = "".join(reader.type(block, page.name) for block in blocks)
     assert "SEND_OK" in printed
     assert "only TLS connections are served here" in printed
     assert "refused, as it should be" in printed

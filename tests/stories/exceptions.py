@@ -7,23 +7,23 @@ from typing import NamedTuple
 class Manual(Enum):
     """A page below docs/, and its words."""
 
-    RETRY_ELSEWHERE = "reference/failover.md", "It may then be stored twice."
+    RETRY_ELSEWHERE = "failover.md", "It may then be stored twice."
     KEYS_WAIT = "scale.md", "While a whole broker group is down, sends of its keys time out"
     OUTAGE = "python.md", "During an outage, `send` retries until its `timeout`"
-    KILL_REPEATS = "reference/guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
+    KILL_REPEATS = "guarantees.md", "After a kill, consumers may repeat the last 0.2 s"
     KILLED_WORKER = "python.md", "its queues repeat everything since their committed offsets"
     KILLED_FILTER = "reference/clients.md", "killed member counts for 40 s more, or 135 s with gRPC"
     CLASSIC_STOPS = "clients.md", "at the committed offsets, and repeat all later messages"
-    DEAD_LETTERS = "reference/consumer-health.md", "recent messages, most became dead letters"
+    DEAD_LETTERS = "operate.md", "recent messages, most became dead letters"
     ORDERED_TO_POPS = "reference/clients.md", "hands pops only the offset of its slowest key"
-    LOST_NOTE = "reference/recovery.md", "repeated if the leader changes during the hand-over"
+    LOST_NOTE = "failover.md", "repeated if the leader changes during the hand-over"
     LOST_LOOK = "reference/clients.md", "unless the leader changes first; pops too"
-    OTHER_READER = "reference/recovery.md", "or if another kind of consumer follows"
+    OTHER_READER = "failover.md", "or if another kind of consumer follows"
     POLLED_QUEUE_MOVES = "reference/python-clients.md", "to or from it repeats its uncommitted"
     NO_RETRIES = "reference/clients.md", "read no retries; these stay in the lag"
     RESIZE = "scale.md", "**new messages can overtake the backlog of their key**"
     SPLIT_KEYS = "reference/keys.md", "`mqadmin doctor` names the topic for an hour"
-    UNORDERED_CUT = "reference/guarantees.md", "keep each key in order for ordered consumers"
+    UNORDERED_CUT = "guarantees.md", "keep each key in order for ordered consumers"
 
 
 class Refusal(NamedTuple):

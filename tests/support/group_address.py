@@ -30,7 +30,7 @@ def group_on(hosts: Hosts, folder: Path, conf: dict[str, str]) -> Cluster:
 
 
 def floating_ip_keys() -> dict[str, str]:
-    """Return the broker keys of docs/reference/deploy-by-hand.md for a floating IP."""
+    """Return the broker keys of docs/by-hand.md for a floating IP."""
     return {
         "groupAddress": f"{FLOATING_IP}:{PORT}",
         "groupAddressCommand": shlex.join([*MQADDRESS, "ip", FLOATING_IP]),

@@ -190,8 +190,7 @@ def features(cluster: Cluster) -> Iterator[Finding]:
                 Verdict.CARE,
                 "accounts of plain_acl.yml",
                 "ledgermq reads the same file, but no request can copy its secret keys",
-                "Copy the file to the new servers before clients connect:"
-                " docs/reference/secure-by-hand.md",
+                "Copy the file to the new servers before clients connect: docs/by-hand.md",
             ),
         ),
         (

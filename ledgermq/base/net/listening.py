@@ -27,7 +27,7 @@ _CLOSING_S = 75.0
 _PAUSE_S = 0.5
 _CLOSING = (
     "port {} was the local port of a closed connection; the start waits until the system"
-    " frees it, at most a minute. docs/reference/deploy-by-hand.md says how to reserve ports"
+    " frees it, at most a minute. docs/by-hand.md says how to reserve ports"
 )
 _CLOSED_STATES = {"FIN_WAIT1", "FIN_WAIT2", "CLOSING", "LAST_ACK", "TIME_WAIT"}
 

@@ -36,7 +36,7 @@ _RUN: Final = (
 )
 _MISSING: Final = (
     "It has no Python 3.14 or newer outside the home folders, which the services cannot see. Put a"
-    " standalone Python into the folder of --package (docs/reference/deployment.md), or install"
+    " standalone Python into the folder of --package (docs/deploy.md), or install"
     f" one. {PYTHON_ADVICE}"
 )
 _AS_ROOT: Final = (

@@ -103,6 +103,6 @@ def _other_group(wish: Wish, group: str, broker: BrokerConf, survey: Survey) -> 
         if host in former and node in survey.groups[group].voters:
             yield (
                 f"{group} also has a member on {host}. Start a broker for it on the new machine, as"
-                f" docs/reference/change-by-hand.md shows, and run: mqadmin replacePeer -b {group}"
+                f" docs/by-hand.md shows, and run: mqadmin replacePeer -b {group}"
                 f" -i {node} -p ID-HOST:PORT"
             )

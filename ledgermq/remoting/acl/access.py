@@ -102,7 +102,7 @@ class Access:
             place = conf.parent if conf else Path(home or "") / "conf"
             raise CallerError(
                 f"aclEnable=true needs accounts, and {place / FILE} does not exist. Write it as"
-                " docs/reference/secure-by-hand.md shows"
+                " docs/by-hand.md shows"
             )
         return cls(users=users)
 

@@ -121,7 +121,7 @@ class RuleFiles:
         if not (accounts or white):
             raise CallerError(
                 f"{self.folder / FILE}: no account and no white address: no client could connect."
-                " Write them as docs/reference/secure-by-hand.md shows"
+                " Write them as docs/by-hand.md shows"
             )
         self._subfolders = {path.parent for path in contents} - {self.folder}
         return rules

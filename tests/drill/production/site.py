@@ -51,7 +51,7 @@ ConnectionAttempts 10
 
 def step(word: str) -> str:
     """The first block of the pages about deployment that has this text."""
-    pages = "deploy", "membership", "upgrade", "reference/deployment"
+    pages = "deploy", "membership", "upgrade"
     blocks = [block for page in pages for block in blocks_of(ROOT / f"docs/{page}.md")]
     return next(block.text for block in blocks if word in block.text)
 

@@ -67,7 +67,7 @@ def handshake(node: str, host: str) -> None:
 def test_the_page_shows_the_finished_configuration(run):
     run("init", "prod", *HOSTS)
     written = re.sub(r"k[0-9a-f]{48}", "…", files("n0")["broker.conf"].decode())
-    assert f"```properties\n{written}```" in (ROOT / "docs/reference/deployment.md").read_text()
+    assert f"```properties\n{written}```" in (ROOT / "docs/deploy.md").read_text()
 
 
 def test_secrets_are_private_and_the_cas_key_is_in_no_bundle(run):

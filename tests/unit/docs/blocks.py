@@ -25,10 +25,12 @@ class Block(NamedTuple):
         return found[1]
 
 
-def blocks_of(page: Path) -> list[Block]:
-    """The shell and Python blocks in their order; other ones are left out."""
+def blocks_of(page: Path, start: str = "", end: str = "") -> list[Block]:
+    """The shell and Python blocks in their order, from the heading `start` to the heading `end`."""
     text = page.read_text("utf-8")
-    return [Block(m[1], m[2], text.count("\n", 0, m.start()) + 2) for m in _BLOCK.finditer(text)]
+    first = text.index(f"\n{start}\n") if start else 0
+    found = _BLOCK.finditer(text, first, text.index(f"\n{end}\n") if end else len(text))
+    return [Block(m[1], m[2], text.count("\n", 0, m.start()) + 2) for m in found]
 
 
 def console_block(page: Path, word: str) -> str:

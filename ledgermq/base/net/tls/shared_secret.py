@@ -51,7 +51,7 @@ def derived_secret(name: str, password: str) -> bytes:
         raise CallerError(
             f"OpenSSL refuses scrypt, as in FIPS mode ({e}), so the brokers cannot derive the"
             " secret of their replication. Set peerSecretFile at all of them"
-            " (docs/reference/secure-by-hand.md)"
+            " (docs/by-hand.md)"
         ) from e
 
 
