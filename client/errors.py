@@ -4,7 +4,7 @@ import re
 import shlex
 
 from ledgermq.base.errors import CallerError, LedgerMQError, PeerError
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.response_codes import ResponseCode
 
 RELAY_ADVICE = (
     "Behind NAT or a tunnel, use a relay (mqproxy --remoting-port) as the name server, and forward"

@@ -21,9 +21,33 @@ Each folder has one job. `machine` has ports and temporary folders, and `toxipro
 in `ledgermq.tooling`.
 """
 
-from .cluster import Cluster, Killed
-from .cluster.layout import Node
-from .cluster.settings import Settings, on_free_ports
-from .errors import TrialError
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+# Imported on first use: many commands of `ledgermq` need no local cluster.
+if TYPE_CHECKING:
+    from .cluster import Cluster, Killed
+    from .cluster.layout import Node
+    from .cluster.settings import Settings, on_free_ports
+    from .errors import TrialError
 
 __all__ = ["Cluster", "Killed", "Node", "Settings", "TrialError", "on_free_ports"]
+
+_MODULES = {
+    "Cluster": "cluster",
+    "Killed": "cluster",
+    "Node": "cluster.layout",
+    "Settings": "cluster.settings",
+    "TrialError": "errors",
+    "on_free_ports": "cluster.settings",
+}
+
+
+def __getattr__(name: str) -> object:
+    if name in _MODULES:
+        return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return __all__

@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import shutil
 import sys
 import sysconfig
 from pathlib import Path
@@ -33,6 +32,8 @@ def program(name: str) -> str:
     if checkout := os.environ.get(_CHECKOUT):
         path = own_name() if name == "ledgermq" else f"bin/{name}"
         return f"./{path}" if Path.cwd() == Path(checkout) else f'"{checkout}/{path}"'
+    import shutil  # noqa: PLC0415 (slow, and only hints need it)
+
     installed = Path(sysconfig.get_path("scripts"), name)
     found = shutil.which(name)
     return name if found and Path(found) == installed else shlex.quote(str(installed))

@@ -18,8 +18,6 @@ from ledgermq.base.net.tls.contexts import ClientTls, client_tls
 from ledgermq.process import refused_start
 from ledgermq.process.daemon import DaemonParser, apply_java_opt
 from ledgermq.process.user_keys import initial_user, inner_credentials
-from ledgermq.proxy.config import parse as parse_proxy
-from ledgermq.proxy.config import relay_keys
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.route import (
@@ -114,12 +112,17 @@ def _configuration(kind: str, pid: int) -> tuple[Path | None, Mapping[str, str]]
     parser.add_argument("--proxyConfigPath", dest="config")  # -pc FILE is -p -c FILE, too
     parser.add_argument("--remoting-port")
     options, _ = parser.parse_known_args(processes.words(pid))
-    overrides = relay_keys(options.remoting_port, has_file=bool(options.config))
+    parse, overrides = parse_all, {}
+    if kind == "proxy":
+        from ledgermq.proxy import config  # noqa: PLC0415 (slow, and most machines have no proxy)
+
+        parse = config.parse
+        overrides = config.relay_keys(options.remoting_port, has_file=bool(options.config))
     if not options.config:
         return None, overrides
     path = processes.path_in(pid, options.config)
     text = decode(path.read_bytes())
-    found, _ = (parse_proxy if kind == "proxy" else parse_all)(text, str(path))
+    found, _ = parse(text, str(path))
     return path, {p.key: p.value for p in found} | overrides
 
 

@@ -8,7 +8,6 @@ import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from difflib import get_close_matches
 from ipaddress import ip_address
 
 from ledgermq.base.confidential import Confidential
@@ -160,6 +159,8 @@ def choice(*names: str) -> Reader:
 
     def read(value: str) -> str:
         if value not in names:
+            from difflib import get_close_matches  # noqa: PLC0415 (only this error needs it)
+
             near = get_close_matches(value.upper(), names, n=1, cutoff=0.5)
             meant = near[0] if near else "one of them"
             raise ValueError(f"is {value!r}, not one of {', '.join(names)}. Write {meant}")

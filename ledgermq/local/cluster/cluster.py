@@ -20,7 +20,6 @@ from ledgermq.base.net.tls.settings import FILE_VARIABLE
 from ledgermq.base.private_files import close, close_folder
 from ledgermq.local.errors import TrialError
 from ledgermq.local.machine.ports import check_ports, has_listener, is_free
-from ledgermq.local.toxiproxy import program
 from ledgermq.local.toxiproxy.api import Api, ApiError
 from ledgermq.remoting.bodies.route import MISSING_COPIES
 from ledgermq.remoting.codes import RequestCode
@@ -30,8 +29,6 @@ from ledgermq.tooling import processes
 from ledgermq.tooling.servers import Groups, port_of
 from ledgermq.tooling.waiting import wait_for
 
-from .confs import conf_text
-from .file_sizes import size_lines
 from .layout import FIRST_GROUP, NAME_SERVER, PROXY, RELAY, TOXIPROXY, Node
 from .settings import environment_of_processes
 from .state import look
@@ -209,9 +206,13 @@ class Cluster(ClusterView):
         node.conf.touch()
         node.conf.chmod(0o600)  # EXTRA_CONF may have passwords
         tools = f"toolsListenPort={self._free_tools_port()}\n" if node.name == NAME_SERVER else ""
+        from .confs import conf_text  # noqa: PLC0415 (slow, and only a start needs it)
+
         node.conf.write_text(conf_text(self.settings, node, self._size_lines(node)) + tools)
 
     def _size_lines(self, node: Node) -> str:
+        from .file_sizes import size_lines  # noqa: PLC0415 (as above)
+
         return size_lines(self.settings, self.brokers, node.group) if node.group else ""
 
     def _free_tools_port(self) -> int:
@@ -263,6 +264,8 @@ class Cluster(ClusterView):
         command = [sys.executable, "-P", "-m", node.module, "-c", str(node.conf)]
         env = self._environment(node)
         if node.name == TOXIPROXY and self.settings.toxiproxy:
+            from ledgermq.local.toxiproxy import program  # noqa: PLC0415 (slow, rarely needed)
+
             command = program.command_line(self.settings.toxiproxy, Api(node.port), node.conf)
             env |= program.QUIET
         try:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.process import logs
+from ledgermq.process import log_file
 
 
 def test_writes_repeated_errors_once_a_minute(
@@ -14,7 +14,7 @@ def test_writes_repeated_errors_once_a_minute(
 ) -> None:
     now_s = 1000.0
     monkeypatch.setattr("time.monotonic", lambda: now_s)
-    handler = logs.LogFile(tmp_path / "test.log")
+    handler = log_file.LogFile(tmp_path / "test.log")
 
     def write(level: int, text: str, *args: str) -> None:
         handler.handle(logging.LogRecord("test", level, "", 0, text, args, None))
@@ -31,10 +31,10 @@ def test_writes_repeated_errors_once_a_minute(
 
 
 def test_a_container_logs_to_a_pipe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logs, "_MAX_BYTES", 10)
+    monkeypatch.setattr(log_file, "_MAX_BYTES", 10)
     reader, writer = os.pipe()
     (tmp_path / "test.log").symlink_to(f"/dev/fd/{writer}")
-    handler = logs.LogFile(tmp_path / "test.log")
+    handler = log_file.LogFile(tmp_path / "test.log")
     for text in ("the first line", "the second line"):
         handler.handle(logging.LogRecord("test", logging.INFO, "", 0, text, (), None))
     handler.close()
@@ -46,7 +46,7 @@ def test_a_container_logs_to_a_pipe(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 def test_a_log_that_was_moved_away_is_made_again(tmp_path: Path) -> None:
     """Logrotate does so, and another process that logs to the same file."""
     path = tmp_path / "test.log"
-    handler = logs.LogFile(path)
+    handler = log_file.LogFile(path)
     for text in ("old", "new"):
         handler.handle(logging.LogRecord("test", logging.INFO, "", 0, text, (), None))
         path.replace(tmp_path / text)

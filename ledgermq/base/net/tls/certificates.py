@@ -6,7 +6,6 @@ import ssl
 from base64 import b64decode
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final, Literal, NamedTuple
 
 from ledgermq.base.errors import CallerError, why_unreadable
@@ -203,6 +202,8 @@ def load_test_certificate(context: ssl.SSLContext) -> None:
     Raises:
         CallerError: there is no program openssl.
     """
+    from tempfile import TemporaryDirectory  # noqa: PLC0415 (slow, and only servers need it)
+
     with TemporaryDirectory() as folder:
         certificate, private_key = Path(folder, "cert.pem"), Path(folder, "key.pem")
         command = (*_NEW_TEST_CERTIFICATE, "-out", certificate, "-keyout", private_key)

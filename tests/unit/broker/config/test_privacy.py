@@ -9,7 +9,7 @@ from ledgermq.broker.config import fields, machine
 from ledgermq.broker.config.access import close_store
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import read_config
-from ledgermq.process import logs
+from ledgermq.process import log_file
 
 from .test_machine import Machine
 
@@ -106,7 +106,7 @@ def test_log_files_are_closed_and_their_folder_is_not(tmp_path):
     for name in ("broker.log.1", "other.log"):
         (tmp_path / name).touch()
         (tmp_path / name).chmod(0o644)
-    logs.LogFile(tmp_path / "broker.log").close()
+    log_file.LogFile(tmp_path / "broker.log").close()
     assert [path.name for path in tmp_path.iterdir() if mode(path) & 0o007] == ["other.log"]
     assert mode(tmp_path) == 0o755
 
