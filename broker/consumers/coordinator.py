@@ -59,13 +59,16 @@ _STORED_AT_ONCE = 1000
 
 
 class OffsetWriter(Protocol):
-    """These methods of `BrokerNode` on any node: a follower passes them to the leader."""
+    """Stores rows from any node: a follower passes them to its leader, a slave to its master."""
 
     def commit_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
         """Store a consumer group's offsets in queues of a topic."""
 
     def begin_queue(self, holder: Holder, topic: str, queue_id: int, first: int) -> None:
         """Store that a marked holder pulls a queue from its first offset."""
+
+    async def report_use(self, group: str, topic: str) -> None:
+        """Report a pull that this node has served without leading; repeat it after an error."""
 
 
 class Coordinator(BrokerService):
@@ -118,9 +121,7 @@ class Coordinator(BrokerService):
         )
         queues = Queues(engine, clients, self.backlogs, pops.count)
         self.watch = ConsumerWatch(config, engine, clients, popped, queues, obstacles)
-        self.marks = ReadMarks(
-            engine, clients, popped, self.backlogs, forward if config.in_group else None
-        )
+        self.marks = ReadMarks(config, engine, clients, popped, self.backlogs, writer.report_use)
         self.last_reset: AnsweredReset | None = None
         # By consumer group and client id, while a large request for locks is served.
         self.lock_turns = WeakValueDictionary[tuple[str, str], asyncio.Lock]()

@@ -11,6 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -123,16 +124,25 @@ class OffsetRelay:
         for key in [k for k, moved in self._waiting.items() if moved.deadline_ms <= now_ms]:
             self._drop(key)
 
-    def _send(self, link: Connection, key: _Key, moved: _Moved) -> None:
+    def _request(self, key: _Key, offset: int) -> RemotingCommand:
         group, topic, queue_id = key
         header = UpdateConsumerOffsetRequest(
-            consumer_group=group, topic=topic, queue_id=queue_id, commit_offset=moved.offset
+            consumer_group=group, topic=topic, queue_id=queue_id, commit_offset=offset
         )
         command = request(RequestCode.UPDATE_CONSUMER_OFFSET, header.to_ext())
         self._mark(command)
+        return command
+
+    async def send_now(self, link: Connection, key: _Key, offset: int) -> None:
+        """Send a row once, and raise `LedgerMQError` if it is worth sending again."""
+        reply = await link.request(self._request(key, offset), _ANSWER_MS)
+        if reply.code in _AGAIN_CODES:
+            raise PeerError(reply.code, reply.remark or "")
+
+    def _send(self, link: Connection, key: _Key, moved: _Moved) -> None:
         self._under_way += 1
         self._newest[key] = moved
-        link.call(command, _ANSWER_MS, partial(self._answered, key, moved))
+        link.call(self._request(key, moved.offset), _ANSWER_MS, partial(self._answered, key, moved))
 
     def _answered(self, key: _Key, moved: _Moved, outcome: Outcome) -> None:
         self._under_way -= 1

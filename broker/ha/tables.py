@@ -26,7 +26,7 @@ from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import cancel_all, gather, start_task, wait_up_to
 from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.standalone.slave_room import SlaveRoom
-from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
+from ledgermq.broker.state.hidden_rows import QUEUE_IDS, SKIP_REPORT_ID
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, from_table, nested
@@ -227,14 +227,15 @@ class TablesCopier:
         table = await ask(client, address, RequestCode.GET_ALL_CONSUMER_OFFSET, ConsumerOffsetTable)
         delays = await ask(client, address, RequestCode.GET_ALL_DELAY_OFFSET, DelayOffsetTable)
         offsets = offsets_of(table, delays)
+        takes_rows = table.lmq_rows is not None  # a Java master would store a row as an offset
         while node.skip_reports:
             place, report = node.skip_reports.popitem()
-            if table.lmq_rows is not None:  # a Java master would store it as an offset
+            if takes_rows:
                 await self._commit(address, *place, SKIP_REPORT_ID, report)
         masters_end = await self._follow_bounds(address)
         here = node.for_master
         for key, offset in list(here.items()):
-            if ahead_of(offsets, {key: offset}):
+            if ahead_of(offsets, {key: offset}) and (takes_rows or key[2] in QUEUE_IDS):
                 await self._commit(address, *key, offset)
                 offsets[key] = offset
             if here.get(key) == offset:
@@ -290,7 +291,7 @@ class TablesCopier:
             of_consumer=True,
         )
         command = request(RequestCode.UPDATE_CONSUMER_OFFSET, header.to_ext())
-        if queue_id == SKIP_REPORT_ID:
+        if queue_id not in QUEUE_IDS:
             command.ext[HOP_FIELD] = "1"
         reply = await self._client.request(address, command, _TIMEOUT_MS)
         if reply.code != ResponseCode.SUCCESS:

@@ -5,7 +5,8 @@ from functools import cached_property
 from typing import override
 
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID
+from ledgermq.broker.state import topics
+from ledgermq.broker.state.hidden_rows import SKIP_REPORT_ID, TOPIC_USE_ID, TopicUse
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.broker.state.parts.groups import GroupCreate, OffsetsPut
@@ -52,6 +53,13 @@ class SlaveNode(StandaloneNode):
         for queue_id, offset in offsets.items():
             self.for_master[group, topic, queue_id] = offset
             self._apply(OffsetsPut(offsets={group: {topic: {queue_id: offset}}}))
+
+    async def report_use(self, group: str, topic: str) -> None:
+        """Store that a consumer group has pulled a topic here; the master gets it `for_master`."""
+        if topics.find_group(self.metadata.groups, group) is None:
+            await self.create_group(topics.new_group(group, self._config))
+        self.commit_offsets(group, topic, {TOPIC_USE_ID: int(TopicUse.POLLERS)})
+        await self._saved(self._tables.save_offsets())
 
     @override
     async def put_offsets(self, offsets: FlatOffsets) -> None:

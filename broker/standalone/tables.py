@@ -18,7 +18,7 @@ from ledgermq.broker.state import config_json
 from ledgermq.broker.state.config_json import BrokenJsonError, broken_row
 from ledgermq.broker.state.hidden_rows import PRIVATE, SHOWN
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.offset_keys import FlatOffsets, flat, nested, to_table
+from ledgermq.broker.state.offset_keys import FlatOffsets, flat, nested, only, to_table
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.row_journal import RowJournal
 from ledgermq.broker.state.stale_marks import MarkRow
@@ -121,7 +121,7 @@ class Tables:
             disk,
             threads,
             version=lambda: dict(self.for_master),
-            table=lambda: ConsumerOffsetTable(offset_table=to_table(self.for_master)),
+            table=lambda: _offset_table(self.for_master),
         )
         # For a Java broker that continues on this store.
         self._delays_file = TableFile(
@@ -375,6 +375,12 @@ def _groups(data: bytes, tree: Tree) -> Content[dict[str, SubscriptionGroupConfi
     except msgspec.ValidationError as e:
         raise broken_row(data, _FORBIDDEN, str(e)) from e
     return groups, version, more | {_FORBIDDEN: forbidden}
+
+
+def _offset_table(offsets: FlatOffsets) -> ConsumerOffsetTable:
+    rows = to_table(offsets).items()
+    shown, hidden = (dict(filter(None, only(ids, rows))) for ids in (SHOWN, PRIVATE))
+    return ConsumerOffsetTable(offset_table=shown, lmq_rows=hidden or None)
 
 
 def _offsets(data: bytes, tree: Tree) -> Content[Offsets]:

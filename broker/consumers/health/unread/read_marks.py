@@ -5,14 +5,15 @@ group began or was reset.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import assert_never, override
 
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
-from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.consumers.group_creation import find_or_create
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.delivery.pop.popped import PoppedMessages
 from ledgermq.broker.engine import Engine
@@ -36,7 +37,6 @@ from ledgermq.broker.state.hidden_rows import (
     READ_BEFORE_IDS,
     SUBSCRIBED_ID,
     TOPIC_READ_ID,
-    TOPIC_USE_ID,
     TopicUse,
 )
 from ledgermq.broker.state.members import Member
@@ -44,6 +44,7 @@ from ledgermq.broker.state.offset_keys import FlatOffsets, GroupQueue
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import POP_GROUP
 
+from .first_uses import FirstUses, Store
 from .former_pollers import FormerPollers
 from .topic_uses import TopicUses, is_program
 
@@ -69,31 +70,32 @@ def released_offsets(node: BrokerNode, topic: str) -> dict[int, int]:
 
 
 class ReadMarks(LeaderTask):
-    """Writes the rows at a leader or a master; a follower's `forward` sends rows to its leader.
+    """Writes the rows at a leader or a master; any other node calls `report` with a use.
 
     Attributes:
         uses: stores a group's use of a topic, after the marks of its beginning there.
+        first_uses: commits the uses that begin a hold.
     """
 
     def __init__(
         self,
+        config: BrokerConfig,
         engine: Engine,
         clients: ClientTable[Connection],
         popped: PoppedMessages,
         backlogs: Backlogs,
-        forward: Callable[[str, str, Mapping[int, int]], None] | None,
+        report: Store,
     ) -> None:
         super().__init__()
+        self._config = config
         self._node, self._reader = engine.node, engine.reader
         self._clients = clients
         self._popped = popped
         self._backlogs = backlogs
-        self._forward = forward
         self._on_next_get = engine.stats.on_next_get
         self.uses = TopicUses(engine, clients)
         self._pollers = FormerPollers(engine)
-        # The consumer groups and topics whose use is being stored, and the tasks that do it.
-        self._beginning, self._begins = set[tuple[str, str]](), Tasks()
+        self.first_uses = FirstUses(engine.node, self.uses, self._begin_use, report)
 
     @override
     async def _run(self) -> None:
@@ -104,7 +106,7 @@ class ReadMarks(LeaderTask):
 
     @override
     async def close(self) -> None:
-        await cancel_all(*self._begins)
+        await self.first_uses.close()
         await super().close()
 
     def apply(self, event: GroupEvent) -> None:
@@ -131,32 +133,33 @@ class ReadMarks(LeaderTask):
 
     def awaits_use(self, group: str, topic: str) -> bool:
         """Whether a pull must call `note_use`."""
-        return self.uses.is_missing(group, topic) or (group, topic) in self._pollers.unpulled
+        place = group, topic
+        is_due = place in self._pollers.unpulled or place in self.first_uses.pending
+        return is_due or self.uses.is_missing(group, topic)
 
     def note_use(self, group: str, topic: str, pulled: Mapping[int, int]) -> None:
         """Store that a group uses a topic; `pulled` has the offsets of its pulls, by queue id."""
         if not self._node.ready:
-            # A member that subscribes to the topic tells the leader itself.
-            if self._forward and not self._clients.subscription(group, topic):
-                self._forward(group, topic, {TOPIC_USE_ID: int(TopicUse.POLLERS)})
+            # A member's offsets hold the topic until its heartbeat reaches the leader.
+            if not (self._clients.subscription(group, topic) and self._backlogs.uses(group, topic)):
+                self.first_uses.start(group, topic)
             return
         members = self._clients.members(group)
         if not members and self._pollers.lacks_mark(group, topic):
             return  # its offsets hold the topic until its heartbeat arrives
         polls = all(member.polls for member in members)
         self._pollers.pulled(group, topic, pulled, polls=polls)
-        if not self._is_new(group, topic):
-            self._store_use(group, topic, polls=polls)
-        elif (group, topic) not in self._beginning:
-            self._beginning.add((group, topic))
-            self._begins.start(self._begin_use(group, topic, polls=polls))
+        if self._is_new(group, topic):
+            self.first_uses.start(group, topic)
+        else:
+            self.store_use(group, topic, polls=polls)
 
-    async def _begin_use(self, group: str, topic: str, *, polls: bool) -> None:
-        try:
+    async def _begin_use(self, group: str, topic: str) -> None:
+        if self.uses.is_missing(group, topic) and not self._backlogs.uses(group, topic):
+            await find_or_create(self._node, self._config, group)
             await self.before_start(group, topic)
-            self._store_use(group, topic, polls=polls)
-        finally:
-            self._beginning.discard((group, topic))
+            polls = all(member.polls for member in self._clients.members(group))
+            self.store_use(group, topic, polls=polls)
 
     async def before_join(self, group: str, member: Member) -> None:
         """Store a member's topics, and what others have read of those that are new to its group."""
@@ -166,14 +169,15 @@ class ReadMarks(LeaderTask):
             await self.before_start(group, name, broadcasts=member.broadcasts)
             awaits_pull = member.polls and self._pollers.is_marked(group, name)
             if not (member.broadcasts or awaits_pull):
-                self._store_use(group, name, polls=member.polls)
+                self.store_use(group, name, polls=member.polls)
 
-    def _store_use(self, group: str, topic: str, *, polls: bool) -> None:
+    def store_use(self, group: str, topic: str, *, polls: bool) -> None:
         """Write a row at once if it begins a hold, because a filling disk delays the offsets."""
         was_used = self._backlogs.uses(group, topic)
         self.uses.store(group, topic, TopicUse.POLLERS if polls else TopicUse.WORKERS)
         if not was_used and self._backlogs.uses(group, topic):
             self._node.flush_offsets_of(group)
+            self.first_uses.start(group, topic)
 
     async def before_start(self, group: str, name: str, *, broadcasts: bool = False) -> None:
         """Store what others have read of a topic, if it is new to a group."""
