@@ -43,7 +43,9 @@ plugins:
 nav:
   - Getting started: [index.md, installation.md, quickstart.md]
   - Guides:
-      - Programs: [python.md, outbox.md, django.md, celery.md, clients.md, keys.md, lite.md, leases.md, drills.md, chaos.md, raft.md]
+      - Programs:
+          [python.md, outbox.md, transactions.md, django.md, celery.md, clients.md, keys.md, lite.md,
+           leases.md, drills.md, chaos.md, raft.md]
       - Clusters:
           [deploy.md, by-hand.md, containers.md, security.md, failover.md, relay.md, site-loss.md, migrate.md]
       - Operations:
@@ -53,9 +55,8 @@ nav:
   - Reference:
       [reference/commands.md, reference/python-api.md, reference/raft-api.md, config.md,
        reference/environment.md, reference/metrics.md, reference/limits.md, reference/topics.md,
-       reference/python-clients.md, reference/keys.md, reference/lite-topics.md, reference/leases.md,
-       reference/clients.md, reference/celery-transport.md, reference/chaos.md, reference/helm-chart.md,
-       reference/web-consoles.md, reference/differences.md, reference/known-faults.md, changelog.md]
+       reference/helm-chart.md, reference/web-consoles.md, reference/differences.md,
+       reference/known-faults.md, changelog.md]
   - Internals:
       - contributing.md
       - security-policy.md

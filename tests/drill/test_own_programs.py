@@ -158,8 +158,8 @@ async def test_cancelled_start_leaves_nothing(
     assert not os.listdir(tmp_path)  # noqa: PTH208
 
 
-def test_the_transaction_producer_of_the_reference(tmp_path: Path) -> None:
-    page = ROOT / "docs" / "reference" / "python-clients.md"
+def test_the_transaction_producer_of_its_guide(tmp_path: Path) -> None:
+    page = ROOT / "docs" / "transactions.md"
     [program] = (block for block in blocks_of(page) if "TransactionProducer(" in block.text)
     with testing.cluster() as cluster:
         env = os.environ | {"NAMESRV_ADDR": cluster.nameserver, "PYTHONPATH": str(ROOT)}

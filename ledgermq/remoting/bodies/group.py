@@ -20,7 +20,7 @@ FILTER_CONFLICT, WAIT, SKIP = "filter.conflict", "wait", "skip"
 # Further attributes: how long its messages may wait, and whether its problems are ignored.
 MAX_WAIT: Final = "health.max.wait"
 MUTED: Final = "health.muted"
-# The attributes of a lite consumer group; see docs/reference/lite-topics.md.
+# The attributes of a lite consumer group; see docs/lite.md, "Attributes".
 LITE_TOPIC: Final = "lite.bind.topic"
 LITE_WILDCARD: Final = "lite.sub.wildcard"
 LITE_QUOTA: Final = "lite.sub.client.quota"

@@ -1,4 +1,4 @@
-"""What docs/keys.md promises. Each docstring is a row of the table in docs/reference/clients.md."""
+"""What docs/keys.md promises. Each docstring is a row of a table in docs/internals/testing.md."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

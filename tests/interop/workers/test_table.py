@@ -1,4 +1,4 @@
-"""The table in docs/reference/clients.md has the real results of the official gRPC clients.
+"""A table in docs/internals/testing.md has the real results of the official gRPC clients.
 
 A test runs some rows for all libraries, with groups by key and with lite topics, side by side.
 """
@@ -47,8 +47,8 @@ def applies(row: promises.Row, library: Library, *, is_lite: bool) -> bool:
 
 
 def documented(row: promises.Row, library: Library, *, is_lite: bool) -> str:
-    page = (ROOT / "docs/reference/clients.md").read_text("utf-8")
-    lines = page[page.index("| Promise |") :].partition("\n\n")[0].splitlines()
+    page = (ROOT / "docs/internals/testing.md").read_text("utf-8")
+    lines = page[page.index("| Promise | Java") :].partition("\n\n")[0].splitlines()
     head, *table = ([cell.strip() for cell in line.strip("|").split("|")] for line in lines)
     (cells,) = (cells for cells in table if f"{cells[0]}." == row.__doc__)
     return cells[head.index(str(library))].split()[is_lite]

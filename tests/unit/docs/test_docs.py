@@ -22,6 +22,8 @@ NAMED = re.compile(
 # How comments cite: a page or an ADR by its path, and a section by its number or title behind it.
 CITED_PAGE = re.compile(r"\bdocs/[\w/-]+(?:\.md)?")
 CITED_SECTION = re.compile(r"([\w/-]+\.md)(?:\s\u00a7(\d+(?:\.\d+)?)|, \"([\w ]+)\")")
+# How the product names a page: with or without docs/, and with an anchor or the title of a section.
+ADDRESS = re.compile(r"(?<![\w/.-])([\w/-]+\.md)(?:#([\w-]+)|, \\?\"(\w[\w `=.,-]*)\\?\")?")
 MODULE = re.compile(r"`([\w/]+\.(?:py|pyx|pxd))`")
 CONTRIBUTOR_PAGES = {"architecture", "extending", "formats", "glossary", "testing"}
 # A test as pages name it.
@@ -38,9 +40,12 @@ def page_id(page: Path) -> str:
     return str(page.relative_to(ROOT))
 
 
+def anchor_of(title: str) -> str:
+    return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
+
+
 def anchors(page: Path) -> set[str]:
-    titles = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
+    return set(map(anchor_of, re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=page_id)
@@ -108,6 +113,43 @@ def test_comments_cite_pages_and_sections_that_exist() -> None:
     assert not wrong, "write a page, and the number or title of a section that is there"
 
 
+def wrong_addresses(text: str) -> list[str]:
+    def is_valid(path: str, anchor: str | None, title: str | None) -> bool:
+        section = anchor or (title and anchor_of(title))
+        pages = (folder / path for folder in (ROOT, ROOT / "docs"))
+        return any(page.is_file() and (not section or section in anchors(page)) for page in pages)
+
+    return [found[0] for found in ADDRESS.finditer(text) if not is_valid(*found.groups())]
+
+
+def test_the_product_names_pages_and_sections_that_exist() -> None:
+    """This covers errors, help texts, the dashboard, and the files that users copy and edit."""
+    tops = "ledgermq", "broker", "client", "dledger", "namesrv", "bin", "conf", "deploy", "examples"
+    files = (file for top in tops for file in (ROOT / top).rglob("*") if file.is_file())
+    contents = {f: f.read_bytes() for f in files if f.suffix not in {".pyc", ".so", ".c", ".js"}}
+    wrong = [
+        f"{page_id(file)}: {address}"
+        for file, content in contents.items()
+        for line in (content.splitlines() if b".md" in content else ())
+        if b".md" in line
+        for address in wrong_addresses(line.decode())
+    ]
+    assert not wrong
+
+
+@pytest.mark.parametrize(
+    ("valid", "wrong"),
+    [
+        ("docs/{}.md", "reference/{}.md"),
+        ("{}.md#stuck-keys", "{}.md#stuck"),
+        ('{}.md, "Stuck keys"', '{}.md, "Stuck"'),
+    ],
+)
+def test_a_wrong_address_is_found(valid: str, wrong: str) -> None:
+    valid, wrong = valid.format("keys"), wrong.format("keys")
+    assert wrong_addresses(f"See {valid}, or {wrong}.") == [wrong]
+
+
 def test_comments_and_internal_pages_name_modules_that_exist() -> None:
     """A name may omit leading folders, as in `send/batcher.py`."""
     sources = source_files()
@@ -142,8 +184,8 @@ def test_both_languages_have_the_same_outline_and_commands(page: Path, english: 
     assert outline(page) == outline(english)
 
 
-# tests/drill/test_guides.py runs the English pages.
-SHOP_GUIDES = ["python", "concepts", "keys", "leases", "chaos"]
+# tests/drill/test_guides.py and test_own_programs.py run the English pages.
+SHOP_GUIDES = ["python", "concepts", "keys", "leases", "chaos", "transactions"]
 
 
 @pytest.mark.parametrize("name", SHOP_GUIDES)

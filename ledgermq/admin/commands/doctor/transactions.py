@@ -24,5 +24,5 @@ def findings(address: str, status: Mapping[str, str]) -> Iterator[Finding]:
             "The check takes a running transaction for a failed one. These messages are delivered,"
             " but a crash of their sender would have lost them",
             messages,
-            'Use a fencing check: see "TransactionProducer" in docs/reference/python-clients.md',
+            'Use a fencing check: see docs/transactions.md, "TransactionProducer"',
         )
