@@ -269,7 +269,7 @@ def _prepare(groups: list[Group], checkouts: list[Path], *, quick: bool) -> Comm
 
     fetches: dict[str, Callable[[], object]] = {
         rows.JAVA: java.fetch,
-        rows.JAVA_PROXY: proxy.class_path,
+        rows.JAVA_PROXY: lambda: proxy.class_path(tools.ROCKETMQ_VERSION),
         rows.NATS: tools.build_nats,
         rows.NATS_SYNC: tools.build_nats,
         rows.NATS_SECURED: tools.build_nats,

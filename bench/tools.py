@@ -9,7 +9,8 @@ from tests.support import go
 
 LOAD = Path(__file__).parent / "load"
 NATS_MODULE = "github.com/nats-io/nats-server/v2"
-NATS_VERSION = "v2.15.2"
+NATS_VERSION = "v2.15.4"
+ROCKETMQ_VERSION = "5.5.1"
 
 
 def build_load() -> Path:

@@ -8,7 +8,7 @@ from functools import cache
 from ledgermq import __version__
 
 from .programs import ROOT
-from .tools import NATS_VERSION
+from .tools import NATS_VERSION, ROCKETMQ_VERSION
 
 _TIMEOUT_S = 10.0
 
@@ -22,17 +22,10 @@ def versions() -> dict[str, str]:
         "python": platform.python_version(),
         "go": _first_line("go", "version"),
         "java": _first_line("java", "-version"),
-        **_jars(),
+        "rocketmq": ROCKETMQ_VERSION,
         "nats-server": NATS_VERSION,
     }
     return {name: version for name, version in found.items() if version}
-
-
-def _jars() -> dict[str, str]:
-    from tests.interop.java_peer import DEFAULT_VERSION  # noqa: PLC0415 - needs pytest's package
-    from tests.interop.proxy import VERSION as PROXY_VERSION  # noqa: PLC0415
-
-    return {"rocketmq": DEFAULT_VERSION, "rocketmq proxy": PROXY_VERSION}
 
 
 def _first_line(*argv: str) -> str:

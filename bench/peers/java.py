@@ -6,8 +6,9 @@ whatever flushDiskType says, so a group with SYNC_FLUSH would be measured under 
 
 from pathlib import Path
 
+from bench.tools import ROCKETMQ_VERSION
 from tests.interop import jvm
-from tests.interop.java_peer import DEFAULT_VERSION, RELAXED, JavaLauncher
+from tests.interop.java_peer import RELAXED, JavaLauncher
 from tests.support.cluster import Node
 
 from . import ours
@@ -24,9 +25,10 @@ class _Launcher(JavaLauncher):
 
 def fetch() -> None:
     """Fetch the jars of name server and broker, unless the cache has them."""
-    jvm.class_path(DEFAULT_VERSION, "rocketmq-namesrv", "rocketmq-broker")
+    jvm.class_path(ROCKETMQ_VERSION, "rocketmq-namesrv", "rocketmq-broker")
 
 
 def group(folder: Path) -> ours.RemotingPeer:
     """Make a name server and a DLedger group of three."""
-    return ours.group(folder, conf=RELAXED, launcher=_Launcher(), name=f"java-{DEFAULT_VERSION}")
+    launcher = _Launcher(ROCKETMQ_VERSION)
+    return ours.group(folder, conf=RELAXED, launcher=launcher, name=f"java-{ROCKETMQ_VERSION}")

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from bench.programs import ROOT
+from bench.tools import ROCKETMQ_VERSION
 from tests.interop import jvm
 from tests.interop.proxy import java_proxy
 
@@ -25,7 +26,9 @@ def java(folder: Path) -> Iterator[ours.RemotingPeer]:
     """Run RocketMQ's, with a heap of 384 MiB."""
     with (
         compiled_group(folder) as peer,
-        java_proxy(peer.cluster, folder / "java-proxy", jvm.MODULE_FLAGS) as proxy,
+        java_proxy(
+            peer.cluster, folder / "java-proxy", jvm.MODULE_FLAGS, ROCKETMQ_VERSION
+        ) as proxy,
     ):
         peer.proxy_address, peer.proxy_pid = proxy
         yield peer

@@ -15,18 +15,18 @@ VERSION = "5.3.3"
 START_S = 90
 
 
-def class_path() -> str:
+def class_path(version: str = VERSION) -> str:
     """Return the class path of the proxy.
 
     Raises:
         JavaMissingError: its jars are not available.
     """
-    return jvm.class_path(VERSION, "rocketmq-proxy")
+    return jvm.class_path(version, "rocketmq-proxy")
 
 
 @contextmanager
 def java_proxy(
-    cluster: Cluster, home: Path, flags: Iterable[str] = jvm.QUICK_FLAGS
+    cluster: Cluster, home: Path, flags: Iterable[str] = jvm.QUICK_FLAGS, version: str = VERSION
 ) -> Iterator[tuple[str, int]]:
     """Address and process id of a proxy in front of the cluster, for gRPC clients.
 
@@ -44,7 +44,7 @@ def java_proxy(
     home.mkdir()
     conf.write_text(json.dumps(settings), "utf-8")
     argv = ["java", *flags, "-Xmx384m", *jvm.isolation(home)]
-    argv += ["-cp", class_path(), "org.apache.rocketmq.proxy.ProxyStartup"]
+    argv += ["-cp", class_path(version), "org.apache.rocketmq.proxy.ProxyStartup"]
     argv += ["-n", cluster.name_server, "-pc", str(conf)]
     with output.open("wb") as log:
         process = subprocess.Popen(
