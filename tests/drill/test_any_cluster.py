@@ -134,6 +134,10 @@ async def test_one_program_uses_two_clusters_with_different_users(profile, tmp_p
 
 
 def test_a_hand_over_passes_and_leaves_nothing():
+    """The load runs for 2 s before the fault, and an election until then cancels the drill.
+
+    The drill watches for 3 s more after all members have caught up.
+    """
     done = run(*LEDGERMQ, "drill", "-b", "RaftNode01", "--max-pause", "20s", answer="y\n")
     assert re.search(r"(?s)Cluster RaftCluster .*RaftNode01.* leads term .*Go on\?", done.stderr)
     assert re.search(r"(?s)lost +0\n.*Python client.*Verdict: passed", done.stdout)
@@ -150,6 +154,7 @@ def test_the_other_group_does_not_hide_a_pause(cluster):
 
 
 def test_a_fault_that_misses_is_not_tested():
+    """The verdict is "not tested" if the old leader still works 10 s after the command."""
     result = drill(
         "--fault", "echo missed; false", "--repair", "touch done", "--timeout=6s", code=6
     )
@@ -171,6 +176,7 @@ def test_a_leader_that_stays_down_fails_this_drill_and_prevents_the_next(cluster
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupt_runs_the_repair(number):
+    """The repair also runs after a timeout, SIGTERM or an error, and ignores Ctrl-C."""
     words = "--fault", "touch begun; sleep 100", "--repair", "sleep 0.5; echo {host} >repaired"
     with started("drill", "-b", "RaftNode01", "--yes", *words) as program:
         wait_until(Path("begun").exists, 60, "the fault")

@@ -61,6 +61,7 @@ def refuse(*_):
     ],
 )
 def test_a_short_lived_certificate_warns_in_its_last_tenth(lifetime_days, left_days, warns):
+    """A certificate of under twelve weeks warns late, so that its regular renewal comes first."""
     end = datetime.now(UTC) + left_days * DAY
     assert bool(Certificate(Path("a.pem"), end - lifetime_days * DAY, end).warning()) == warns
 
@@ -100,6 +101,7 @@ async def test_doctor_names_an_expired_certificate(tmp_path):
 
 
 async def test_a_removed_account_ends_when_its_file_can_be_read(tmp_path, monkeypatch):
+    """A server tries again at least every 16 s to load a changed file."""
     write_rules(tmp_path)
     server = await start_name_server(tmp_path, acl=True)
     keys = {"LEDGERMQ_ACCESS_KEY": ADMIN.access_key, "LEDGERMQ_SECRET_KEY": ADMIN.secret_key}

@@ -36,6 +36,7 @@ def mqadmin(address: str, words: str) -> None:
 
 
 def test_a_route_must_stay_writable_if_it_was(address):
+    """`apply` lets the first broker with new settings lead for a trial, and checks its route."""
     assert watch.start_loads([GROUP], [address], 30) == ""
     mqadmin(address, "updateBrokerConfig -c RaftCluster -k brokerPermission -v 4")
     wait_until(lambda: "no longer writable" in watch.flow_problem(2), 40, "the closed route")

@@ -39,6 +39,11 @@ async def test_a_java_client_gets_the_reason_and_is_disconnected(closed):
 
 
 async def test_a_tool_asks_the_next_name_server(closed, tmp_path):
+    """A closed name server warns at its start, and clients use an open one.
+
+    `ledgermq ready` fails for a closed name server, unless its machine has brokers that serve no
+    other machine either.
+    """
     other = await start_name_server(tmp_path / "open")
     try:
         async with Session([closed.address, other.address]) as session:

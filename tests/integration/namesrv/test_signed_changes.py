@@ -64,6 +64,7 @@ async def test_a_broker_without_accounts_confirms_no_keys(tmp_path):
 
 
 async def test_the_brokers_check_the_keys_of_operators(tmp_path):
+    """One registered broker with accounts must allow a change, and none may reject it."""
     async with cluster(tmp_path, **USERS) as (server, group, ask):
         broker = await group.leader()
         await until(lambda: has_leader(server) and "operator" in broker.metadata.users)
@@ -103,6 +104,10 @@ async def test_the_brokers_check_the_keys_of_operators(tmp_path):
 
 
 async def test_a_user_stays_confirmed_only_while_no_broker_responds(monkeypatch):
+    """Listing topics or the configuration needs no right, but one broker must confirm the user.
+
+    While no broker responds, the last confirmation of the same request stands.
+    """
     users, command = confirmed_users.ConfirmedUsers(None), request(206, {"AccessKey": "a"})
     monkeypatch.setattr(confirmed_users, "_FRESH_MS", 0)
     for reply, expected in ((None, None), ("", ""), (None, ""), ("no", "no"), (None, None)):

@@ -137,6 +137,7 @@ def test_equally_slow_nodes_keep_their_leader(start: Start, fault: Fault) -> Non
 
 @thorough
 def test_load_that_no_link_carries_moves_leadership_once(start: Start) -> None:
+    """If the load was the cause, the next slow leader stays for 10 minutes."""
     group = start()
     terms = group.terms
     for member in group.group.all:

@@ -154,6 +154,7 @@ def test_a_key_file_and_a_tls_file_together_are_a_profile(path: Path) -> None:
 
 @pytest.mark.parametrize("line", ["secretKey=a'b", 'secretKey = "a\'b"', "secretKey='a'b'"])
 def test_a_byte_order_mark_and_quotes_are_no_part_of_it(path: Path, line: str) -> None:
+    """A password that has quotes of its own needs a second pair, as in `'"…"'`."""
     path.write_text(f"\ufeffaccessKey=shop\r\n{line}\r\n", "utf-8", newline="")
     assert read_profile(path).keys == Credentials("shop", "a'b")
 

@@ -106,6 +106,7 @@ def test_the_folder_refuses_a_key(run, line, told):
 
 @pytest.mark.parametrize("name", ["brokers.conf", "broker.properties", "broker.conf.txt", "n1"])
 def test_a_file_that_no_server_reads_is_refused(run, fleet, name):
+    """Only hidden files, an editor's `*~` and `#*`, and a bucket's key file are exempt."""
     for left_by_an_editor in ".broker.conf.swp", "broker.conf~", "#broker.conf#":
         keys("", left_by_an_editor)
     read_wish(PROD)
@@ -152,6 +153,7 @@ def test_only_named_keys_change_and_only_their_servers_restart(fleet):
     ],
 )
 def test_a_key_that_apply_has_set(fleet, machine, folder, undo, outcome):
+    """`applied.json` records these keys; a foreign change stops `apply`, also with `--yes`."""
     applied = Applied({"fileReservedTime": "168"}, undo)
     fleet = with_file(fleet, machine and f"fileReservedTime={machine}\n", applied)
     keys(folder and f"fileReservedTime={folder}\n")
@@ -207,6 +209,7 @@ def test_a_machine_without_python_is_told_how_to_get_one(tmp_path):
 
 
 def test_a_new_machine_gets_the_files_of_a_running_one(run, fleet):
+    """The new machine also gets the passwords in those files."""
     more = f"deleteWhen=05\nmetricsPromExporterHost={HOSTS[0]}\nmetricsToken=real\n"
     fleet = with_file(fleet, more)
     run("init", "prod", *HOSTS[:2], "192.168.0.110")
@@ -233,6 +236,7 @@ def steps(members: list[str], learners: str = "") -> list[str]:
 
 
 def test_the_steps_begin_at_the_clusters_members(run, fleet):
+    """`apply` refuses members that the folder does not explain."""
     run("init", "prod", *HOSTS[:2], "typo")
     run("init", "prod", *HOSTS[:2], "new")
     replacement, typo, new = f"n4 at new replaces n2 at {HOSTS[2]}", "n3-typo:20911", "n4-new:20911"
@@ -398,6 +402,12 @@ def future_size(fleet: dict, number: int = 0) -> str | None:
     ("gib", "size"), [((9, 2, 9), "268435456"), ((9, 4, 9), None), ((2, None, 2), None)]
 )
 def test_a_group_without_any_store_gets_files_for_its_smallest_disk(fleet, gib, size):
+    """Below 4 GiB, a log file has an eighth of the disk, rounded down to a power of two.
+
+    Brokers on one disk each count with their share. A log file always holds a message of
+    `maxMessageSize`. Below 128 MiB, `mappedFileSizeConsumeQueue`, `maxHashSlotNum` and
+    `maxIndexNum` shrink too.
+    """
     stored = Facts(stores={"broker.conf": "/store"}, disk_bytes=2 << 30)
     empty = {m: Facts(disk_bytes=n << 30) if n else stored for m, n in zip(fleet, gib, strict=True)}
     assert [future_size(empty, number) for number in range(3)] == [size] * 3

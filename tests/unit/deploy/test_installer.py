@@ -73,6 +73,7 @@ def test_a_python_that_cannot_be_examined_keeps_all_installations(opt, oldest, c
 
 @pytest.mark.parametrize("place", ["opt/stable", "bin/mqadmin", "opt/ledgermq-3/bin/python"])
 def test_an_installation_that_a_link_uses_stays(opt, oldest, place):
+    """`apply` looks for links in `/opt`, `/usr/bin` and `/usr/local/bin`."""
     (opt.parent / place).symlink_to(oldest / "bin")
     assert installer.remove_old() == []
 
@@ -100,6 +101,7 @@ def installed(folder: Path, lib: str = "lib", python: str = "exit 0") -> Path:
     [("lib64", "exit 0", True), ("lib", "exit 1", False), ("lib", "", False)],
 )
 def test_an_installation_is_found_and_tried(tmp_path, lib, python, runs):
+    """An installation whose Python is gone is installed again."""
     found = installer._tried(installed(tmp_path, lib, python))
     assert (found.version, found.runs) == ("1.2.3", runs)
 
@@ -120,6 +122,7 @@ def test_a_build_keeps_its_temporary_files_beside_the_upload(tmp_path, monkeypat
     ],
 )
 def test_the_users_own_limit_for_a_connection_stays(tmp_path, monkeypatch, lines, limit):
+    """Without `ConnectTimeout`, a machine gets 10 s to respond, or 180 s behind a bastion."""
     (tmp_path / "config").write_text(lines)
     (tmp_path / "ssh").write_text(
         f'#!/bin/sh\nexec {shutil.which("ssh")} -F {tmp_path}/config "$@"'
@@ -144,6 +147,7 @@ def standalone(folder: Path, script: str) -> Path:
 
 
 def test_a_folder_has_at_most_one_python_whose_name_follows_its_content(tmp_path):
+    """Another Python in the folder leads to a new installation and a rolling restart."""
     assert standalone_in(tmp_path) is None
     python = standalone(tmp_path, "")
     name = standalone_in(tmp_path).name

@@ -78,6 +78,7 @@ def test_a_store_that_was_put_on_the_data_disk_by_hand_stays(run, fleet):
 
 
 def test_the_drop_in_follows_from_the_file():
+    """A store path that an operator has set by hand gets its drop-in on a new machine too."""
     assert (
         drop_ins.text_of("broker.conf", {"storePathRootDir": "/var/lib/ledgermq/broker/a"}) is None
     )
@@ -179,6 +180,7 @@ def test_a_folder_of_wheels_gives_the_extras_that_it_has(tmp_path, monkeypatch):
 
 
 def test_a_further_group_gets_the_first_ones_edits_with_its_own_identity(run, fleet):
+    """`preferredLeaderId` applies only if the group has those nodes."""
     more = "deleteWhen=05\ngroupAddress=lb:1\nmappedFileSizeCommitLog=9\nstorePathIndex=/ssd/i\n"
     fleet = with_file(fleet, f"{more}bindAddress={HOSTS[0]}\n")
     keys("preferredLeaderId=n0\n")
@@ -203,6 +205,8 @@ def test_a_disabled_broker_of_a_further_group_stays_off(run, fleet):
 
 
 def test_further_groups_follow_a_replacement_and_growth(run, fleet):
+    """A group on the same machines as the first one also grows with it."""
+
     def steps(number: int, before) -> list[str]:
         members = list(map(before.peer, before.machines))
         group = read_wish(PROD).plan.groups[number]

@@ -83,6 +83,7 @@ def test_secrets_are_private_and_the_cas_key_is_in_no_bundle(run):
 
 
 def test_certificates_name_their_machine_and_the_shared_hosts(run):
+    """A certificate names its machine, the group address, `--name` and `localhost`."""
     hosts = ("MQ-1.example.com.", "[FD00::0012]", "10.0.0.3", "d", "e")
     run(
         "init", "prod", *hosts, "--name=mq.example.com", "--group-address=lb:30911", "--allow-plain"
@@ -229,6 +230,11 @@ def test_without_systemd_join_prints_the_commands(run, machine):
 
 
 def test_a_second_join_replaces_only_the_certificate(run, machine):
+    """Existing configuration files and units stay.
+
+    `join` adds only missing CAs and a missing `metricsToken`, and names the keys in which the
+    bundle differs.
+    """
     run("join", "prod/n0.bundle")
     with (machine.etc / "broker.conf").open("a") as conf:
         conf.write("fileReservedTime=1\n")
@@ -412,6 +418,7 @@ def test_join_names_the_full_disk_and_can_be_repeated(run, machine, module, name
 
 
 def test_a_failed_check_starts_and_changes_nothing(run, machine):
+    """Only an empty machine gets the files, so that the operator can correct them."""
     machine.check = 1, "cannot read server.pem"
     said = run("join", "prod/n0.bundle", code=1)
     assert "cannot read server.pem" in said
@@ -428,6 +435,7 @@ def test_join_says_that_the_c_extensions_are_missing(run, machine, monkeypatch):
 
 
 def test_a_link_into_a_home_folder_is_hidden_too(tmp_path):
+    """The units hide `/home`, `/root` and `/run/user`, so `join` refuses an installation there."""
     home = Path("/home", "anna", "python")
     (tmp_path / "python").symlink_to(home)
     assert service.hidden_path([Path("/opt/x"), Path("/homer")]) is None

@@ -13,6 +13,11 @@ from ledgermq.dledger.rpc.report import Report
 
 @pytest.mark.parametrize("peer", ["n1", "n2"])
 def test_the_longest_log_is_proposed_also_at_a_learner(peer):
+    """The other nodes may lack the entry that has added the learner.
+
+    They accept the learner when it starts with `--bootstrap`. If they require certificates, they do
+    not know its host, so they need `--bootstrap` too, and the same `dLegerPeers`.
+    """
     core = SimpleNamespace(
         self_id="n0", group=(("n0", "n1"), ("n2",)), log=SimpleNamespace(last_term=1), last_index=5
     )
@@ -63,6 +68,7 @@ def test_a_shorter_log_counts_if_it_has_the_missing_files(last, is_refused):
 
 
 def test_an_early_removal_is_refused_without_any_other_node():
+    """A node that has removed files early lacks their kept messages until it has caught up."""
     core = SimpleNamespace(self_id="n0", names=BROKER_NAMES)
     comparison = LogComparison(core, pytest.fail, pytest.fail, range(5), is_early=True)
     with pytest.raises(CallerError, match=r"on a full disk.*log of n1, n2.*add --force"):

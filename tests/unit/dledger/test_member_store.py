@@ -93,6 +93,11 @@ def test_a_copy_takes_a_new_id_once_and_keeps_those_of_its_originals(tmp_path: P
 @pytest.mark.parametrize("deletes", [False, True], ids=["cp -a", "rsync --inplace --delete"])
 @pytest.mark.parametrize("is_running", [False, True], ids=["of a stopped node", "of a running one"])
 def test_a_copy_that_overwrites_its_store_is_recognized(tmp_path, deletes, is_running) -> None:
+    """A node does not recognize three kinds of copies that overwrite its store.
+
+    One was made in the last second before the node was killed. One lacks the file `marker-*`. One
+    gets the same inode numbers on a file system without inode generations.
+    """
     folder, copy = tmp_path / "store", tmp_path / "copy"
     member(folder, clean=True)
     store = opened(folder) if is_running else None

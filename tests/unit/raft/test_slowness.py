@@ -146,6 +146,7 @@ def test_slow_follower_is_the_last_choice():
     ],
 )
 def test_preferred_leader_returns_only_if_it_is_well(vitals, returns):
+    """After repeated failures, a preferred leader waits 1 to 16 minutes before it returns."""
     m, _ = synced(preferred=(N1,))
     assert measure(m, group(WELL, vitals), 12_000) is returns
 

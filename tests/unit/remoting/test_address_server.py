@@ -94,6 +94,7 @@ async def test_sends_the_password_only_to_the_named_server():
 
 
 async def test_errors_hide_the_password():
+    """The password is sent as HTTP Basic authentication, and messages show `***@` instead."""
     async with serving(b"HTTP/1.1 401 No\r\n\r\n") as (url, _):
         secret = url.replace("//", "//u:hunter2@")
         with pytest.raises(

@@ -83,6 +83,12 @@ async def test_incomplete_frame_before_silence_or_a_disconnect(tmp_path: Path) -
 
 
 async def test_unknown_request_code_is_refused_with_3(tmp_path: Path) -> None:
+    """Some requests of RocketMQ are unknown here.
+
+    No released client sends 200052, 200056, 308, 323, 343, 345 or 353, and of the tools only
+    `exportPopRecord` sends one. The others are those of lite topics (200070 to 200079),
+    `switchTimerEngine` (5001), and the deletion of lists of topics or groups (5002, 5003).
+    """
     async with Brokers(tmp_path) as group, producing(group) as app:
         reply = await group.ask(app, request(9999))
         assert reply.code == 3

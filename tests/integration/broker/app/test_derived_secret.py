@@ -34,6 +34,7 @@ def closed(folder):
 
 
 async def test_a_new_group_refuses_a_node_without_keys_at_once(tmp_path, caplog):
+    """Masters, and nodes with an empty store, demand the derived secret from their start."""
     async with Brokers(tmp_path, nodes=3, started=2, **USERS) as group:
         group._more = {}
         await group.start("n2")

@@ -175,6 +175,7 @@ async def test_group_continues_without_its_oldest_files(tmp_path: Path) -> None:
 
 @pytest.mark.thorough
 async def test_node_that_has_the_oldest_files_must_bootstrap(tmp_path: Path) -> None:
+    """A node that lacks those files needs `--force` while it reaches a node that has them."""
     async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=1 << 16) as group:
         await group.create_topic("T")
         for count in range(12):
@@ -242,6 +243,7 @@ async def test_every_node_keeps_the_files_behind_a_gap(tmp_path: Path) -> None:
 
 @pytest.mark.thorough
 async def test_late_node_keeps_its_intact_log_when_a_snapshot_replaces_it(tmp_path: Path) -> None:
+    """The node moves all its log files aside if the leader's log begins behind their end."""
     async with Brokers(tmp_path, nodes=3, mapped_file_size_commit_log=1 << 16) as group:
         await group.create_topic("T")
         for _ in range(9):

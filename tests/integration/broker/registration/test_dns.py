@@ -74,6 +74,7 @@ async def site(tmp_path, monkeypatch):
 
 
 async def test_a_broker_follows_the_addresses_of_a_name(site, caplog):
+    """IPv6 addresses count only if there are no others. A failed look-up keeps the last list."""
     first, second = await site.start()
     site.ips = []
     async with site.brokers(**LOOKS_UP):
@@ -93,6 +94,7 @@ async def test_a_broker_follows_the_addresses_of_a_name(site, caplog):
 
 
 async def test_a_resolver_that_returns_the_addresses_in_turn_ends_no_registration(site, caplog):
+    """A broker leaves an address only when three look-ups in a row have lacked it."""
     caplog.set_level("INFO")
     first, second = await site.start()
     resolve = site.resolve

@@ -100,6 +100,7 @@ async def popped(master: StandaloneBroker, count: int, **more: object) -> list[i
 async def test_pulls_and_carries_pass_it_and_it_is_reported_once(
     master: StandaloneBroker, caplog: pytest.LogCaptureFixture, place: str, is_carried: bool
 ) -> None:
+    """The log names the topic, queue, offset and file once, and `doctor` does for an hour."""
     await master.commit(0)
     if is_carried:
         await remove_files(master)
@@ -244,6 +245,7 @@ async def test_the_records_of_a_parcel_outlast_its_directory_and_table(
 async def test_a_failing_disk_loses_nothing(
     master: StandaloneBroker, fault: str, is_carried: bool
 ) -> None:
+    """After an I/O error or a short read, the request fails, and the message stays."""
     if is_carried:
         await remove_files(master)
     real, wrong_reads, body = master.disk.pread, [], b"%-9d" % 5

@@ -83,6 +83,11 @@ def machine() -> Iterator[Machine]:
 
 
 def test_only_a_bootstrap_switches_to_the_owner_of_the_log(machine: Machine) -> None:
+    """The switch changes no file's owner.
+
+    After the switch, the broker writes a log file only if that user can write `ROCKETMQ_LOG_HOME`;
+    otherwise it prints its warnings.
+    """
     machine.run_broker()
     give(machine.store)
     (notes := machine.store / "dledger-n0/notes").touch(0o600)
@@ -96,6 +101,7 @@ def test_only_a_bootstrap_switches_to_the_owner_of_the_log(machine: Machine) -> 
 
 
 def test_the_store_of_a_containers_root_stays_usable(machine: Machine) -> None:
+    """A command stays root if the owner cannot write a store that root's broker has used."""
     give(machine.store.parent)
     machine.run_broker()
     assert machine.run_broker("--bootstrap")["Uid"] == "0 0 0 0"
@@ -109,6 +115,10 @@ def test_the_store_of_a_containers_root_stays_usable(machine: Machine) -> None:
 
 
 def test_copies_are_the_owners_unless_only_root_can_write_their_folder(machine: Machine) -> None:
+    """`backupStore` and `exportStore` keep only the owner's rights.
+
+    They stay root, with a warning, if the owner cannot write the output folder or read the store.
+    """
     machine.run_broker()
     give(machine.store.parent)
     own, closed = machine.empty_folder("own", SERVICE), machine.empty_folder("closed", 0)
@@ -136,6 +146,11 @@ def test_an_import_reads_a_store_of_root(machine: Machine) -> None:
 def test_a_restore_in_a_container_with_fewer_capabilities(
     machine: Machine, dropped: str, owner: int
 ) -> None:
+    """A restore still reads root's keys and backups after the switch.
+
+    It keeps `CAP_DAC_READ_SEARCH`, or `CAP_DAC_OVERRIDE` in a container without it. It stays root
+    in a container that forbids the switch.
+    """
     machine.run_broker()
     machine.mqadmin("backupStore", "-d", backup := machine.empty_folder("closed", 0) / "monday")
     shutil.rmtree(machine.store)

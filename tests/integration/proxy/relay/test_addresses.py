@@ -144,6 +144,7 @@ async def test_every_name_server_gets_a_change_and_the_ports(tmp_path):
 
 @pytest.mark.parametrize(("bound", "routed"), [("::", HOST), ("::1", "[::1]")])
 async def test_tunnel_that_ends_at_the_ipv6_loopback_gets_ipv4_routes(group, bound, routed):
+    """Routes name `127.0.0.1` for `::1`, unless `bindAddress` names a single address."""
     async with relaying(await group.name_server(), bind_address="::1") as relayed:
         relayed.relay._context.config = replace(relayed.relay._config, bind_address=bound)
         [broker] = (await relayed.route("T", f"[::1]:{relayed.port}")).broker_datas

@@ -91,6 +91,12 @@ async def test_checks_use_the_newest_connection_of_a_producer(single):
 
 @pytest.mark.parametrize("form", frame.SerializeType)
 async def test_key_of_the_relay_fails_no_send(single, form):
+    """A send is repeated without a key if the key would not fit.
+
+    That is so if its first message has over 30 KiB of properties or fills a log file, or if its
+    body exceeds 15.5 MiB.
+    """
+
     async def codes(port):
         reader, writer = await asyncio.open_connection(HOST, port)
         found = []

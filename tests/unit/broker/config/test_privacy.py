@@ -41,6 +41,7 @@ def mode(path):
     ],
 )
 def test_a_closed_broker_refuses_a_file_with_other_machines(tmp_path, text, named):
+    """A broker whose name servers or peers are elsewhere does not start closed."""
     [problem] = check(tmp_path, text).problems
     assert named in problem
     assert "bindAddress=0.0.0.0" in problem
@@ -82,6 +83,7 @@ def test_a_store_and_its_parts_elsewhere_are_closed_but_not_to_the_group(tmp_pat
 
 @pytest.mark.parametrize("rights", [0o1777, 0o755])
 def test_a_folder_that_others_need_stays_open(tmp_path, monkeypatch, rights):
+    """In `/tmp`, a home folder or above one, a broker closes only its own folders."""
     tmp_path.chmod(rights)
     if rights == 0o755:
         monkeypatch.setenv("HOME", str(tmp_path / "anna"))
@@ -102,6 +104,7 @@ def test_a_folder_that_cannot_be_closed_is_a_warning(tmp_path, monkeypatch, capl
 
 
 def test_log_files_are_closed_and_their_folder_is_not(tmp_path):
+    """The folder of the log files stays open, because it may be `/var/log`."""
     tmp_path.chmod(0o755)
     for name in ("broker.log.1", "other.log"):
         (tmp_path / name).touch()

@@ -30,6 +30,7 @@ def running(**roles):
     ],
 )
 def test_only_a_working_group_is_a_rival(nodes, rival):
+    """Until it is admitted, a copy exits when it meets its running original."""
     assert find_rival("n0", ["n0", "n1", "n2"], nodes) == rival
 
 
@@ -83,6 +84,7 @@ async def test_copy_with_other_addresses_starts_only_if_its_peers_have_left_them
 
 
 async def test_copy_does_not_start_while_its_original_is_in_an_election():
+    """A copy does not start while the original group is registered at its name servers."""
     log = Mock()
     log.members.now, log.members.newest = PEERS, configured(PEERS)
     log.core.greeting.originals, log.config.bootstrap = {"old"}, False

@@ -72,6 +72,7 @@ def inherited() -> OrderLocks:
 
 @pytest.mark.parametrize(("members", "free_ms"), [("b", 30_000), ("ab", 60_001)])
 async def test_an_inherited_lock_ends_without_renewals(members: str, free_ms: int) -> None:
+    """If the leader's death loses an unlock, that queue waits up to 60 s."""
     locks = inherited()
     for now_ms in (0, free_ms - 1):
         assert locks.lock("g", "b", [queue(0)], now_ms, list(members)) == []
@@ -92,6 +93,7 @@ async def test_no_later_leader_revives_an_expired_lock() -> None:
     [(0, False, 7000), (30_000, False, 31_000), (60_000, False, 61_000), (60_000, True, 7000)],
 )
 async def test_the_lock_of_a_member_that_has_left(trusted_ms, has_ended, end_ms, restarts) -> None:
+    """The lock of a disconnected Java or Go consumer lasts until 30 s after its last renewal."""
     for now_ms in end_ms - 1, end_ms:
         locks = inherited()
         locks.lock("g", "a", [queue(0)], 1000, ["a"], trusted_ms=trusted_ms)
@@ -105,6 +107,7 @@ async def test_the_lock_of_a_member_that_has_left(trusted_ms, has_ended, end_ms,
 
 @pytest.mark.parametrize(("is_replaced", "free_ms"), [(False, 60_000), (True, 30_000)])
 async def test_the_next_leader_keeps_the_long_lock_of_a_cpp_client(is_replaced, free_ms) -> None:
+    """The lock lasts 60 s, because this client tests it only once in 60 s of work."""
     locks = inherited()
     locks.lock("g", "a", [queue(0)], 0, ["a"], trusted_ms=LOCK_LIVE_MS)
     if is_replaced:
