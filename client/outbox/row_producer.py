@@ -37,7 +37,8 @@ class RowProducer(Producer):
 
     async def send_alone(self, out: Outgoing, queue: MessageQueue | None, *, again: bool) -> None:
         """Send one message; with `again`, the broker first searches for an earlier copy."""
-        await self._compressor.compress(out, self._compress)
+        # The next row of the lane waits for this one.
+        await self._compressor.compress(out, self._compress, may_repeat=True)
         build = partial(send_request, self.group, out)
         await self._send(out, build, _new_outcome(), queue=queue, again=again)
 
@@ -77,7 +78,7 @@ class RowProducer(Producer):
 
         await self._room.enter(len(out.body))
         delivery = Delivery(
-            self._sender, out.topic, build, self._timeout_ms(None), done, queue, out.key
+            self._sender, out.topic, build, self._timeout_ms(None), done, queue, out.key, out=out
         )
         try:
             delivery.on_behalf(out.msg_id, None, again=again, queue_of=queue_of)

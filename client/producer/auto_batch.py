@@ -86,7 +86,9 @@ class AutoBatcher:
 
         self._sent += 1
         build = partial(send_request, self._group, out)
-        Delivery(self._sender, out.topic, build, self._timeout_ms, done, None, out.key).start()
+        Delivery(
+            self._sender, out.topic, build, self._timeout_ms, done, None, out.key, out=out
+        ).start()
 
     def _send_batch(self, batch: list[tuple[Outgoing, Settle]]) -> None:
         def done(outcome: Outcome) -> None:

@@ -113,7 +113,8 @@ async def send_reply(
     topic = f"{cluster}_REPLY_TOPIC"
     msg_id = id_maker(sender.instance.local_ip).next_id()
     out = prepare(Message(topic, body_bytes(body)), msg_id)
-    await Compressor().compress(out, compress=True)
+    # A broker passes the reply on before it checks the size, so a repeated one finds no request.
+    await Compressor().compress(out, compress=True, may_repeat=False)
     out.properties += encode_properties({**repeated, PropertyName.MSG_TYPE: "reply"})
     # The client that asked is connected to the leader that has stored its request.
     queue = MessageQueue(topic, request.broker_name, 0)

@@ -12,14 +12,16 @@ from ledgermq.client.producer.compressor import STEP_BYTES, Compressor
 
 
 async def test_sends_keep_their_order_while_a_thread_compresses(monkeypatch):
-    def noting(out, compress):
+    def noting(out, compress, may_repeat):
         if len(out.body) >= STEP_BYTES:
             is_cancelled.wait(10)
         threads[len(out.body)] = threading.current_thread()
-        compress_outgoing(out, compress)
+        compress_outgoing(out, compress, may_repeat=may_repeat)
 
     async def send(size):
-        await line.compress(out := prepare(Message("T", b"x" * size), "i"), compress=True)
+        await line.compress(
+            out := prepare(Message("T", b"x" * size), "i"), compress=True, may_repeat=True
+        )
         sent.append(len(zlib.decompress(out.body) if out.sys_flag else out.body))
 
     line, threads, sent, is_cancelled = Compressor(), {}, [], threading.Event()
@@ -38,7 +40,7 @@ async def test_sends_keep_their_order_while_a_thread_compresses(monkeypatch):
 
 async def compressed() -> bytes:
     out = prepare(Message("T", b"x" * STEP_BYTES), "i")
-    await asyncio.wait_for(Compressor().compress(out, compress=True), 10)
+    await asyncio.wait_for(Compressor().compress(out, compress=True, may_repeat=True), 10)
     return zlib.decompress(out.body)
 
 

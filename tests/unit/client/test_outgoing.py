@@ -30,7 +30,7 @@ NEW_YEAR = datetime(2027, 1, 1, tzinfo=UTC)
 
 
 def compressed(body, compress=True):
-    compress_outgoing(out := prepare(Message("T", body), "i"), compress)
+    compress_outgoing(out := prepare(Message("T", body), "i"), compress, may_repeat=True)
     return out
 
 

@@ -4,13 +4,16 @@ import random
 import struct
 import sys
 import zlib
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 import lz4.frame
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bench.bodies import orders
 from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting.message import (
     BatchItem,
@@ -299,6 +302,26 @@ def test_returns_an_uncompressed_body_unchanged() -> None:
 def test_damaged_zlib_is_a_peer_error(body: bytes, message: str) -> None:
     with pytest.raises(PeerError, match=message):
         decompress_body(body, 0x301)
+
+
+def test_fast_library_accepts_and_rejects_the_same_bodies_as_zlib() -> None:
+    def outcome(read: Callable[[bytes], bytes], body: bytes) -> bytes | str:
+        try:
+            return read(body)
+        except PeerError as e:
+            return e.remark
+
+    def by_zlib(body: bytes) -> bytes:
+        return message_compression.decompress_all(body, zlib.decompressobj, zlib.error, 1 << 20)
+
+    for fast in False, True:
+        packed, flag = compress_body(orders(600), fast=fast)
+        damaged = [packed[:end] for end in range(len(packed))]
+        damaged += [packed + packed[:end] for end in range(len(packed) + 1)]
+        for bit in range(8 * len(packed)):
+            damaged.append((int.from_bytes(packed) ^ 1 << bit).to_bytes(len(packed)))
+        for body in damaged:
+            assert outcome(partial(decompress_body, sys_flag=flag), body) == outcome(by_zlib, body)
 
 
 def test_refuses_a_decompression_bomb(monkeypatch: pytest.MonkeyPatch) -> None:
