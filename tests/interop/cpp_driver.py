@@ -20,6 +20,8 @@ SEND_PAUSE_S = 0.04
 # A send fails at once, without a request, while the client's heartbeat thread connects to a broker.
 # The first heartbeat comes 10 ms after the start; before the first send it knows no broker.
 FIRST_HEARTBEAT_S = 0.2
+# With PYTHONUNBUFFERED, the long lines of two threads would mix in the pipe.
+OUTPUT = threading.Lock()
 
 
 class Step:
@@ -41,8 +43,9 @@ class Step:
     def report(self, event: str, **fields: Any) -> None:
         """One JSON object on a new line: another thread may have printed half a traceback."""
         line = json.dumps({"event": event, "step": self.label, **fields})
-        sys.stdout.write(f"\n{line}\n")
-        sys.stdout.flush()
+        with OUTPUT:
+            sys.stdout.write(f"\n{line}\n")
+            sys.stdout.flush()
 
 
 def send(step: Step) -> None:

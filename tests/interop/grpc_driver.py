@@ -39,12 +39,15 @@ TIMEOUT_S = 10
 KEYS = Credentials(*(os.environ.get(f"LEDGERMQ_{key}_KEY", "") for key in ("ACCESS", "SECRET")))
 CONFIGURATION = ClientConfiguration(sys.argv[1], KEYS, request_timeout=TIMEOUT_S)
 TLS = {"tls_enable": "tls" in sys.argv[2:]}
+# With PYTHONUNBUFFERED, the long lines of two threads would mix in the pipe.
+OUTPUT = threading.Lock()
 
 
 def report(event: str, step: str, **fields: Any) -> None:
     fields["atMs"] = time.monotonic() * 1000
-    sys.stdout.write(json.dumps({"event": event, "step": step, **fields}) + "\n")
-    sys.stdout.flush()
+    with OUTPUT:
+        sys.stdout.write(json.dumps({"event": event, "step": step, **fields}) + "\n")
+        sys.stdout.flush()
 
 
 def report_received(step: str, message: Message) -> None:
