@@ -20,11 +20,13 @@ import click
 from tests.support.cluster import ROOT
 from tests.support.releases import RELEASES, ReleaseMissingError
 
-from . import features, paths, report, runs
+from . import compression, features, paths, report, runs
 
 
 @click.command(help=__doc__)
-@click.argument("names", nargs=-1, type=click.Choice([*paths.MAIN, *features.OF_GROUP]))
+@click.argument(
+    "names", nargs=-1, type=click.Choice([*paths.MAIN, *features.OF_GROUP, *compression.OF_GROUP])
+)
 @click.option("--baseline", default=RELEASES[-1], metavar="COMMIT", help="[default: last release]")
 @click.option("--scale", default=1.0, show_default=True, help="Multiplies the numbers of messages.")
 @click.option("--top", default=4, show_default=True, help="Functions to name for each process.")
