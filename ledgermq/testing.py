@@ -286,7 +286,7 @@ class SyncCluster:
     def _linked(self, names: list[str]) -> list[Node]:
         if not self._processes.toxiproxy:
             raise TrialError(_NO_TOXIPROXY)
-        verify(self._processes)
+        verify(self._processes, self._processes.groups)
         return targets.find_all(self._processes, names)
 
 

@@ -16,12 +16,15 @@ class DrillNode(NamedTuple):
         node: its id in the broker group, such as "n0"; "" for a master or a slave.
         state: "runs", "paused" or "ended".
         is_restarting: a command or the dashboard restarts it now, to add toxiproxy.
+        is_proxied: it reaches the other members through toxiproxy. Otherwise the first network
+            fault in its group adds the proxies, which restarts the group's brokers one by one.
     """
 
     group: str
     node: str
     state: str
     is_restarting: bool = False
+    is_proxied: bool = False
 
 
 class LoadState(NamedTuple):
@@ -51,10 +54,10 @@ class DrillState:
         nodes: the brokers by address.
         cuts: the pairs whose links a partition has cut.
         delays_ms: the delay of each slowed pair, in each direction.
-        toxiproxy: its state, as that of a node; "" if the brokers connect directly. In that case
-            the first network fault adds toxiproxy, which restarts the brokers one by one.
-        is_building: the dashboard prepares toxiproxy for that.
+        toxiproxy: its state, as that of a node; "" if the cluster has none.
+        is_building: the dashboard prepares toxiproxy for the first network fault.
         load: None until the load has been started.
+        has_name_server: it runs, and is not paused.
     """
 
     nodes: Mapping[str, DrillNode]
@@ -63,6 +66,20 @@ class DrillState:
     toxiproxy: str = ""
     is_building: bool = False
     load: LoadState | None = None
+    has_name_server: bool = True
+
+    def members(self, group: str) -> dict[str, DrillNode]:
+        """Return the brokers of a group by address."""
+        return {address: node for address, node in self.nodes.items() if node.group == group}
+
+    @property
+    def is_toxiproxy_away(self) -> bool:
+        """Whether the cluster's toxiproxy is paused or has ended."""
+        return self.toxiproxy in {"paused", "ended"}
+
+    def lacks_links(self, group: str) -> bool:
+        """Whether a group needs a toxiproxy that does not work."""
+        return self.is_toxiproxy_away and any(n.is_proxied for n in self.members(group).values())
 
 
 class Drill(Protocol):

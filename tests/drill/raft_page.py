@@ -1,11 +1,13 @@
 """The dashboard's Raft page on a new local cluster, as a user sees and clicks it."""
 
+import os
 import re
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from subprocess import Popen
+from subprocess import PIPE, STDOUT, Popen, run
 
 from playwright.sync_api import Locator, Page, expect
 
@@ -56,6 +58,19 @@ class RaftPage:
 
     def count(self, label: str) -> int:
         return int(self.figure(label).inner_text().replace(",", ""))
+
+    def command(self, *arguments: str, exit_code: int = 0) -> str:
+        """Run `ledgermq` for the cluster of the page, and return its output."""
+        folder = self.cluster.settings.folder
+        path = f"{folder.parent}{os.pathsep}{os.environ['PATH']}"
+        env = os.environ | {"STORE_ROOT": str(folder), "NAMESRV_ADDR": "", "PATH": path}
+        line = [sys.executable, "-P", "-m", "ledgermq", *arguments]
+        done = run(
+            line, env=env, cwd=folder.parent, check=False, timeout=120, text=True,
+            stdout=PIPE, stderr=STDOUT,
+        )  # fmt: skip
+        assert done.returncode == exit_code, done.stdout
+        return done.stdout
 
     def wait_for_sends(self) -> None:
         """Wait until the load has further messages acknowledged."""

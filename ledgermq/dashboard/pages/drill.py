@@ -86,10 +86,10 @@ def repair_buttons(ask: Ask, group: str) -> list[Form]:
     state = ask.watch.drill_state
     if state is None or not ask.operates:
         return []
-    if state.toxiproxy in {"paused", "ended"}:
+    if state.lacks_links(group):
         text = ask.t(f"repair_toxiproxy_{state.toxiproxy}")
         return [Form(text, "/raft/drill", hidden(what="repair_toxiproxy"))]
-    nodes = {address: node for address, node in state.nodes.items() if node.group == group}
+    nodes = state.members(group)
     found = [
         Form(
             ask.t("repair_by_start", node=node.node),
@@ -108,16 +108,21 @@ def repair_buttons(ask: Ask, group: str) -> list[Form]:
 
 def _is_possible(state: DrillState, what: str, address: str, other: str) -> bool:
     if what == "repair_toxiproxy":
-        return state.toxiproxy in {"paused", "ended"}
+        return state.is_toxiproxy_away
     return what in _choices(state, address, other) or (what == "heal" and address in state.nodes)
 
 
-def _check_network(ask: Ask, state: DrillState) -> None:
+def _check_network(ask: Ask, state: DrillState, group: str) -> None:
     """Name the usual obstacles of a network fault in the user's language."""
-    if state.toxiproxy in {"paused", "ended"}:
+    if state.lacks_links(group):
         raise AdminError(ask.t(f"toxiproxy_{state.toxiproxy}"), ask.t("drill_refused_next"))
-    away = [f"{one.group} {one.node}" for one in state.nodes.values() if one.state != "runs"]
-    if away and not state.toxiproxy:
+    members = state.members(group).values()
+    away = [
+        *(f"{group} {one.node}" for one in members if one.state != "runs"),
+        *(["toxiproxy"] if state.is_toxiproxy_away else []),
+        *([] if state.has_name_server else ["namesrv"]),
+    ]
+    if away and not all(one.is_proxied for one in members):
         raise AdminError(
             ask.t("drill_needs_all"), ask.t("drill_needs_all_next", nodes=", ".join(away))
         )
@@ -131,7 +136,7 @@ async def drill(ask: Ask) -> Done:
     if not ask.drill or not state or not _is_possible(state, what, address, other):
         raise AdminError(ask.t("drill_refused"), ask.t("drill_refused_next"))
     if what in _OF_NETWORK:
-        _check_network(ask, state)
+        _check_network(ask, state, state.nodes[address].group)
     try:
         await ask.drill.do(what, address, other)
     except LedgerMQError as e:

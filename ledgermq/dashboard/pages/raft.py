@@ -96,7 +96,7 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
     if len(together) < quorum and not repairs:
         outlook += f" {t('repair_elsewhere')}"
     notice = Notice(cause or outlook, tone, outlook if cause else "", repairs)
-    if (drill := ask.watch.drill_state) and drill.toxiproxy in {"paused", "ended"}:
+    if (drill := ask.watch.drill_state) and drill.lacks_links(name):
         notice = Notice(t(f"toxiproxy_{drill.toxiproxy}"), "bad", buttons=repairs)
     return Card(
         name,

@@ -24,7 +24,7 @@ def cuts_of(state: State, name: str) -> list[str]:
 def hindrances(state: State, group: str) -> list[str]:
     """Return clauses about the members of a group that are down, paused or cut off."""
     found = []
-    for each in (*state.members(group), *_toxiproxy(state)):
+    for each in _needed_by(state, group):
         if not each.works:
             found.append(f"{each.name} is {'paused' if each.is_paused else 'down'}")
         elif others := cuts_of(state, each.name):
@@ -34,7 +34,7 @@ def hindrances(state: State, group: str) -> list[str]:
 
 def repairs(settings: Settings, state: State, group: str) -> str:
     """Return the commands that end what hinders or slows a group; "" if nothing does."""
-    nodes = (*state.members(group), *_toxiproxy(state))
+    nodes = _needed_by(state, group)
     names = {each.name for each in nodes}
     commands = []
     if any(each.is_paused for each in nodes) or any(
@@ -82,5 +82,8 @@ def no_leader(settings: Settings, state: State, group: str) -> str:
     return f"{text}\nIts logs may say why: {next_command(settings, 'logs')}"
 
 
-def _toxiproxy(state: State) -> list[NodeState]:
-    return [state.nodes[TOXIPROXY]] if TOXIPROXY in state.nodes else []
+def _needed_by(state: State, group: str) -> list[NodeState]:
+    """Return the members of a group, and then toxiproxy if their links pass through it."""
+    members = state.members(group)
+    is_proxied = any(each.is_proxied for each in members)
+    return [*members, state.nodes[TOXIPROXY]] if is_proxied else members

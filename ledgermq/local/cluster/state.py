@@ -19,12 +19,17 @@ Pair = frozenset[str]
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """A node; only a broker that has responded has a status."""
+    """A node; only a broker that has responded has a status.
+
+    Attributes:
+        is_proxied: it is a broker that reaches the other members through toxiproxy.
+    """
 
     node: Node
     pid: int | None
     is_paused: bool = False
     status: BrokerStatus | None = None
+    is_proxied: bool = False
 
     @property
     def name(self) -> str:
@@ -55,10 +60,9 @@ class State:
         """Return the brokers of a group."""
         return [each for each in self.nodes.values() if each.node.group == group]
 
-    @property
-    def has_links(self) -> bool:
-        """False while the brokers need a toxiproxy that does not work."""
-        return TOXIPROXY not in self.nodes or self.nodes[TOXIPROXY].works
+    def has_links(self, *brokers: NodeState) -> bool:
+        """False while one of these brokers needs a toxiproxy that does not work."""
+        return not any(each.is_proxied for each in brokers) or self.nodes[TOXIPROXY].works
 
     def cut_from(self, name: str) -> list[str]:
         """Return the brokers from which a partition separates this one."""
@@ -66,7 +70,9 @@ class State:
 
     def reaches(self, one: NodeState, other: NodeState) -> bool:
         """Whether both work, and no partition separates them; a node reaches itself."""
-        is_linked = self.has_links and frozenset((one.name, other.name)) not in self.cuts
+        is_linked = (
+            self.has_links(one, other) and frozenset((one.name, other.name)) not in self.cuts
+        )
         return one.works and other.works and (one is other or is_linked)
 
     def reaches_majority(self, one: NodeState) -> bool:
@@ -105,7 +111,8 @@ def look(
     for node in cluster.nodes:
         pid, table = cluster.pid(node), tables.get(node)
         is_paused = pid is not None and processes.is_paused(pid)
-        nodes[node.name] = NodeState(node, pid, is_paused, BrokerStatus(table) if table else None)
+        status = BrokerStatus(table) if table else None
+        nodes[node.name] = NodeState(node, pid, is_paused, status, cluster.dials_proxies(node))
     with suppress(ApiError):  # It is starting or ending, or has just been paused.
         if api := cluster.api():
             return _with_toxics(nodes, cluster, api.proxies(timeout_s))

@@ -109,6 +109,17 @@ class ClusterView:
         pid = self.pid(node)
         return pid is not None and not processes.is_paused(pid)
 
+    def dials_proxies(self, node: Node) -> bool:
+        """Whether a broker's file names proxies; a network fault adds them to its group only."""
+        links = (self.links.get(f"{node.name}-{other.name}") for other in self.members(node.group))
+        if not (addresses := [link.listen.encode() for link in links if link]):
+            return False
+        try:
+            text = node.conf.read_bytes()
+        except OSError:
+            return True  # its start writes the file with proxies
+        return any(address in text for address in addresses)
+
     def _is_paused_at(self, port: int) -> bool:
         nodes = (n for n in self.nodes if port in {n.port, n.raft_port, n.group_port})
         return any(self.pid(node) and not self.works(node) for node in nodes)

@@ -52,9 +52,9 @@ class ClusterDrill(Drill):
             return None
         nodes = {}
         for node in cluster.brokers:
-            member, word = node.raft_id if node.peers else "", _word(state.nodes[node.name])
+            member, each = node.raft_id if node.peers else "", state.nodes[node.name]
             nodes[addresses[node.name]] = DrillNode(
-                node.group, member, word, is_restarting(cluster, node)
+                node.group, member, _word(each), is_restarting(cluster, node), each.is_proxied
             )
         load = None
         if self._load:
@@ -69,6 +69,7 @@ class ClusterDrill(Drill):
             _word(state.nodes[cluster.toxiproxy.name]) if cluster.toxiproxy else "",
             self._is_adding_proxies and not cluster.toxiproxy,
             load,
+            all(state.nodes[node.name].works for node in cluster.name_servers),
         )
 
     @override
@@ -100,7 +101,7 @@ class ClusterDrill(Drill):
         )
         with self._proxying:
             try:
-                proxied = with_proxies(cluster, self._note_proxying, node.group)
+                proxied = with_proxies(cluster, self._note_proxying, [node.group])
             finally:
                 self._is_adding_proxies = False
             with closing(proxied):

@@ -186,8 +186,11 @@ def _linked(
         network.pair_of(*named)
     elif cluster.settings.has_group:
         network.around(cluster, named)
+    groups = {node.group for node in named}
+    if len(named) < len(names):
+        groups.add(group or FIRST_GROUP)
     # The restarts can change the leader.
-    cluster = with_proxies(cluster, click.echo)
+    cluster = with_proxies(cluster, click.echo, groups)
     return cluster, targets.find_all(cluster, names, group)
 
 

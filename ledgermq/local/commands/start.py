@@ -81,7 +81,7 @@ def _start(settings: Settings, *, is_proxied: bool) -> None:
     if missing:
         _start_missing(cluster)
     if is_proxied and running:
-        cluster = with_proxies(cluster, click.echo)
+        cluster = with_proxies(cluster, click.echo, cluster.groups)
     if missing:
         _show_cluster(cluster, was_running=bool(running))
     else:

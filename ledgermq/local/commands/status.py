@@ -124,7 +124,7 @@ def _role(each: NodeState, listed_id: int | None) -> str:
 
 def _faults(state: State, each: NodeState) -> list[str]:
     found = [] if each.works else ["paused" if each.is_paused else "down"]
-    if each.node.peers and not state.has_links:
+    if not state.has_links(each):
         found.append("no links without toxiproxy")
     if others := cuts_of(state, each.name):
         found.append(f"cut off from {', '.join(others)}")
