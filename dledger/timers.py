@@ -84,8 +84,13 @@ class Ticker:
         wait_s = max(due_ms - self._mono_ms(), 0) / 1000
         self._timer = asyncio.get_running_loop().call_later(wait_s, self._fired)
 
+    @property
+    def is_late(self) -> bool:
+        """Whether this process was suspended, and has not ticked since."""
+        return self._mono_ms() - self._due_ms > _STALL_MS
+
     def _fired(self) -> None:
-        late = self._mono_ms() - self._due_ms > _STALL_MS
+        late = self.is_late
         # Read the sockets first: they may hold the heartbeat whose absence the tick would notice.
         loop = asyncio.get_running_loop()
         loop.call_soon(lambda: loop.call_soon(self._tick, late))

@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import pairwise, product
 from pathlib import Path
 from random import Random
 
@@ -33,7 +34,7 @@ def raft(tmp_path: Path) -> Iterator[RaftPage]:
 
 
 @contextmanager
-def compared_with_a_sender(raft: RaftPage) -> Iterator[None]:
+def compared_with_a_sender(raft: RaftPage, delay_ms: int = 0) -> Iterator[None]:
     """Send during the block; then repair the group, and compare the page with the pauses."""
     acks_ms, ended = list[int](), threading.Event()
 
@@ -67,7 +68,10 @@ def compared_with_a_sender(raft: RaftPage) -> Iterator[None]:
         at_ms = wall_ms() - (wall_ms() - of_day_ms) % DAY_MS + 500
         length = re.search(r"([\d.]+) s without a commit", text)
         shown.append((at_ms, length and int(float(length[1]) * 1000)))
-    check_outages(acks_ms[50:], shown)
+    pauses_ms = [end - begin for begin, end in pairwise(acks_ms[50:]) if end - begin > 250]
+    lengths_ms = [length_ms for at_ms, length_ms in reversed(shown) if at_ms > acks_ms[50]]
+    print(f"The sender's pauses: {pauses_ms} ms. The page's outages: {lengths_ms} ms.")
+    check_outages(acks_ms[50:], shown, delay_ms)
 
 
 def do(raft: RaftPage, fault: str, node: str, seconds: float = 0) -> None:
@@ -93,6 +97,38 @@ def test_a_resumed_leader_does_not_shorten_the_outage(raft: RaftPage) -> None:
         do(raft, "Pause", first, 3)
         do(raft, "Kill", raft.leader(but=first), 6)
     expect(raft.events(r"after [6-9]\.\d s without a commit")).to_have_count(1)
+
+
+def test_the_return_of_a_majority_in_each_order(raft: RaftPage) -> None:
+    """With `-s`, it prints the differences that the manual bounds by 0.5 s."""
+    for first_killed, started in product((0, 1), repeat=2):
+        leader = raft.settle()
+        nodes = leader, next(node for node in NODES if node != leader)
+        with compared_with_a_sender(raft):
+            do(raft, "Kill", nodes[first_killed])
+            do(raft, "Kill", nodes[1 - first_killed], 2)
+            do(raft, "Start", nodes[started])
+            raft.leader()
+    for _ in range(2):
+        leader = raft.settle()
+        with compared_with_a_sender(raft):
+            do(raft, "Pause", leader, 3)
+            do(raft, "Kill", raft.leader(but=leader), 2)
+            raft.button("Heal").click()
+            raft.leader()
+
+
+def test_a_leader_behind_slow_links_has_no_outage(raft: RaftPage, tmp_path: Path) -> None:
+    leader = raft.leader()
+    with compared_with_a_sender(raft, 600):
+        # A sudden delay of both links may cost the leader its role.
+        for node in (node for node in NODES if node != leader):
+            raft.command("latency", leader, node, "600ms")
+        for _ in range(40):
+            assert raft.page.get_by_text(re.compile("^Without a (commit|leader)$")).count() == 0
+            raft.page.wait_for_timeout(200)
+        raft.page.screenshot(path=tmp_path / "slow-links.png")
+    expect(raft.events("leads a majority")).to_have_count(0)
 
 
 def test_an_outage_ends_only_with_a_commit(raft: RaftPage) -> None:

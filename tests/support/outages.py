@@ -11,8 +11,15 @@ _BRIEF_MS = 600
 _LATEST_MS = 500 + 100
 
 
-def check_outages(acks_ms: list[int], shown: list[tuple[int, int | None]]) -> None:
-    """Check the end and the length of each outage against the times of the acknowledgements."""
+def check_outages(
+    acks_ms: list[int], shown: list[tuple[int, int | None]], delay_ms: int = 0
+) -> None:
+    """Check the end and the length of each outage against the times of the acknowledgements.
+
+    Behind links with `delay_ms` in each direction, a send takes a round trip without any outage,
+    also after a new leader's first commit.
+    """
+    trip_ms = 2 * delay_ms
     shown = [(at_ms, length_ms) for at_ms, length_ms in shown if at_ms > acks_ms[0]]
     episodes: list[list[tuple[int, int]]] = []
     for begin_ms, end_ms in pairwise(acks_ms):
@@ -27,7 +34,8 @@ def check_outages(acks_ms: list[int], shown: list[tuple[int, int | None]]) -> No
         assert all(length_ms is not None for _, length_ms in own), (pauses, own)
         total_ms = sum(length_ms or 0 for _, length_ms in own)
         shortest_ms = _OUTAGE_MS * (len(own) < len(pauses))
-        least_ms = sum(end - begin for begin, end in pauses if end - begin > shortest_ms)
+        lengths_ms = [end - begin - trip_ms for begin, end in pauses]
+        least_ms = sum(length_ms for length_ms in lengths_ms if length_ms > shortest_ms)
         assert least_ms - TOLERANCE_MS <= total_ms <= end_ms - begin_ms + TOLERANCE_MS, (
             pauses,
             own,

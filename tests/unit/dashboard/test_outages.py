@@ -70,3 +70,31 @@ def test_only_the_reports_of_nodes_show_an_outage() -> None:
     assert (outages.present(is_silent=False), len(outages.recoveries())) == (None, 1)
     outages.add(status("n0", 3, "n0:3:0:99:18000:2000:2000"), 19_000, 19_000)
     assert outages.present(is_silent=False) == Outage(17_000, has_load=True)
+
+
+def test_a_finished_outage_keeps_its_length() -> None:
+    outages = Outages()
+    outages.add(status("n0", 3, "n0:3:0:50:9000:2500:2500"), 9850, 10_000)
+    outages.add(status("n1", 4, NEW), 10_000, 10_000)
+    first = outages.recoveries()[0]
+    assert first.length_ms == 1500
+    # A faster response shows that the first one was 120 ms old.
+    outages.add(status("n0", 3, "n0:3:0:50:9620:3120:3120"), 10_500, 10_500)
+    assert outages.recoveries()[0] == first
+
+
+def test_a_leader_that_has_committed_nothing_does_not_hide_the_length() -> None:
+    outages = Outages()
+    outages.add(status("n0", 2, "n0:2:0:49:1000:0:0", "2:0"), 5000, 5000)
+    outages.add(status("n1", 4, NEW, "2:0 3:50 4:51"), 10_000, 10_000)
+    assert outages.recoveries()[0].length_ms == 4000
+
+
+@pytest.mark.parametrize(("index", "length_ms"), [(50, 4600), (51, 3500)])
+def test_a_follower_behind_a_slow_link_only_adds_new_commits(index: int, length_ms: int) -> None:
+    outages = Outages()
+    outages.add(status("n0", 3, "n0:3:0:50:2000:0:600"), 5000, 5000)
+    age_ms = 5000 - 800 * (index - 50)
+    seen = f"n0:3:7:{index}:{age_ms}:{age_ms}:{age_ms}"
+    outages.add(status("n1", 4, f"{seen} {NEW}", "3:0 4:52"), 10_000, 10_000)
+    assert outages.recoveries()[0].length_ms == length_ms
