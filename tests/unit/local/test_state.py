@@ -17,14 +17,15 @@ SETTINGS = replace(from_environment({}), toxiproxy=Path("toxiproxy-server"))
 CLUSTER = Cluster(SETTINGS)
 
 
-def state(*cuts: str, **words: str) -> State:
+def state(*cuts: str, is_proxied: bool = True, **words: str) -> State:
     """A node is "down", "paused", or has a role and a term; by default it follows in term 4."""
     nodes = {}
     for node in CLUSTER.nodes:
         word, _, term = words.get(node.name, "FOLLOWER 4").partition(" ")
         table = {"dLegerSelfId": node.name, "dLegerRole": word, "dLegerTerm": term}
         status = BrokerStatus(table) if node.group and term else None
-        nodes[node.name] = NodeState(node, None if word == "down" else 1, word == "paused", status)
+        pid, dials = None if word == "down" else 1, is_proxied and bool(node.group)
+        nodes[node.name] = NodeState(node, pid, word == "paused", status, dials)
     return State(nodes, frozenset(frozenset(cut.split()) for cut in cuts))
 
 
@@ -37,6 +38,7 @@ def state(*cuts: str, **words: str) -> State:
         (state(n0="LEADER 3", n2="LEADER 4"), "n2", True),
         (state("n0 n1", n0="LEADER 4", n2="paused"), None, False),
         (state(n0="LEADER 4", toxiproxy="down"), None, False),
+        (state(n0="LEADER 4", toxiproxy="down", is_proxied=False), "n0", True),
     ],
 )
 def test_a_leader_counts_while_it_reaches_a_majority(found, leader, has_majority) -> None:
