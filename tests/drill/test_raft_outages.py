@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import pairwise, product
+from itertools import combinations, pairwise, product
 from pathlib import Path
 from random import Random
 
@@ -121,9 +121,9 @@ def test_the_return_of_a_majority_in_each_order(raft: RaftPage) -> None:
 def test_a_leader_behind_slow_links_has_no_outage(raft: RaftPage, tmp_path: Path) -> None:
     leader = raft.leader()
     with compared_with_a_sender(raft, 600):
-        # A sudden delay of both links may cost the leader its role.
-        for node in (node for node in NODES if node != leader):
-            raft.command("latency", leader, node, "600ms")
+        # The leader would lose its role by a sudden delay of both links, or to a faster node.
+        for ends in sorted(combinations(NODES, 2), key=lambda ends: leader in ends):
+            raft.command("latency", *ends, "600ms")
         for _ in range(40):
             assert raft.page.get_by_text(re.compile("^Without a (commit|leader)$")).count() == 0
             raft.page.wait_for_timeout(200)

@@ -146,6 +146,8 @@ def test_a_leader_behind_slow_links_has_no_outage(delay_ms: int, has_load: bool)
     try:
         watched.has_load, terms = has_load, watched.terms
         watched.slow(watched.leader, delay_ms, 1000)
+        # No other node is faster, so the leader does not hand over.
+        watched.group.world.net.set_latency(delay_ms * MS, delay_ms * MS)
         for _ in range(12):
             watched.go_on(POLL_MS)
             assert watched.outages.present(is_silent=False) is None
