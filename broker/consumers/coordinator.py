@@ -88,11 +88,12 @@ class Coordinator(BrokerService):
         writer: OffsetWriter,
         pulls: LongPolling,
         pops: WaitingPops,
+        watches: WaitingPops,
         other_groups: OtherGroups,
         switches: LiteSwitches,
     ) -> None:
         node, reader, popped = engine.node, engine.reader, delivery.popped
-        self._delivery = delivery
+        self._delivery, self._watches = delivery, watches
         self.config, self.engine, self.metadata = config, engine, engine.metadata
         self.node, self.reader, self.writer = node, reader, writer
         self.clients, self.popped = clients, popped
@@ -188,6 +189,8 @@ class Coordinator(BrokerService):
         await self.marks.before_move(offsets)
         async with self.popped.overruled(lambda queue: queue in offsets):
             yield
+        for group, topic in {queue[:2] for queue in offsets} if self._watches.names else ():
+            self._watches.wake_group(group, topic)
 
     async def reset(self, offsets: FlatOffsets, *, is_commit: bool = False) -> None:
         """Set offsets; see `OffsetsReset`."""

@@ -19,7 +19,7 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 
 MAX_HELD = 100_000
-_SWEEP_MS = 100
+SWEEP_MS = 100
 # One sweep checks this share of the pulls for a closed connection, up to a maximum.
 _CHECKED_SHARE, _MAX_CHECKED = 0.05, 500
 # Pulls that new messages wake in the loop iteration of their arrival.
@@ -84,9 +84,11 @@ class LongPolling:
         held: the held pulls, by topic and queue id.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, sweep_ms: int = SWEEP_MS) -> None:
+        """Deadlines and closed connections are checked every `sweep_ms`."""
+        self._sweep_ms = sweep_ms
         self.held: dict[str, dict[int, dict[Held, None]]] = {}
-        # The same pulls, by their deadline in units of `_SWEEP_MS`.
+        # The same pulls, by their deadline in units of `_sweep_ms`.
         self._by_deadline: dict[int, dict[Held, None]] = {}
         self._count = 0
         # For the next loop iterations: pulls, and what to do with each.
@@ -105,10 +107,10 @@ class LongPolling:
             return False
         pull.queue = topic, queue_id
         self.held.setdefault(topic, {}).setdefault(queue_id, {})[pull] = None
-        self._by_deadline.setdefault(-(-pull.deadline_ms // _SWEEP_MS), {})[pull] = None
+        self._by_deadline.setdefault(-(-pull.deadline_ms // self._sweep_ms), {})[pull] = None
         self._count += 1
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_SWEEP_MS / 1000, self._sweep)
+            self._timer = asyncio.get_running_loop().call_later(self._sweep_ms / 1000, self._sweep)
         return True
 
     def arrived(self, arrivals: Arrivals | None) -> None:
@@ -211,7 +213,7 @@ class LongPolling:
             del queues[queue_id]
             if not queues:
                 del self.held[topic]
-        tick = -(-pull.deadline_ms // _SWEEP_MS)
+        tick = -(-pull.deadline_ms // self._sweep_ms)
         del self._by_deadline[tick][pull]
         if not self._by_deadline[tick]:
             del self._by_deadline[tick]
@@ -253,11 +255,11 @@ class LongPolling:
 
     def _sweep(self) -> None:
         self._timer = None
-        self._begin(self._all(mono_ms() // _SWEEP_MS), self._expire, _SLICE)
+        self._begin(self._all(mono_ms() // self._sweep_ms), self._expire, _SLICE)
         count = min(_SLICE + int(self._count * _CHECKED_SHARE), _MAX_CHECKED)
         checked = list(islice(self._unchecked, count))
         self._visit([pull for pull in checked if pull.is_closed()], self._expire)
         if len(checked) < count or not self._count:
             self._unchecked = self._all()
         if self._count and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_SWEEP_MS / 1000, self._sweep)
+            self._timer = asyncio.get_running_loop().call_later(self._sweep_ms / 1000, self._sweep)

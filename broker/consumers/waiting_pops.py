@@ -12,7 +12,7 @@ from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.broker.state.topics import is_retry, pop_retry_topic
 
-from .long_polling import Held, LongPolling, Rejection
+from .long_polling import SWEEP_MS, Held, LongPolling, Rejection
 
 ANY_QUEUE: Final = -1
 
@@ -25,10 +25,10 @@ class WaitingPops:
             inner dictionary maps the key of such pops in `_polling` to their consumer group.
     """
 
-    def __init__(self, has_unread: Callable[[GroupQueue], bool]) -> None:
+    def __init__(self, has_unread: Callable[[GroupQueue], bool], sweep_ms: int = SWEEP_MS) -> None:
         """`has_unread` returns whether a group's request may find messages in a queue."""
         self._has_unread = has_unread
-        self._polling = LongPolling()
+        self._polling = LongPolling(sweep_ms)
         self.names: dict[str, dict[tuple[str, int], str]] = {}
 
     def hold(self, group: str, topic: str, queue_id: int, pop: Held) -> bool:
