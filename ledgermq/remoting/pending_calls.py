@@ -42,6 +42,8 @@ class PendingCalls:
         self._pending: dict[int, _Pending] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_ms = 0
+        # The newest opaque and the excepted codes of the last `oldest_ms` that has found nothing.
+        self._searched: tuple[int | None, Collection[int]] | None = None
 
     def __contains__(self, opaque: int) -> bool:
         return opaque in self._pending
@@ -85,10 +87,13 @@ class PendingCalls:
 
     def oldest_ms(self, except_codes: Collection[int]) -> int | None:
         """Return when the oldest waiting request was sent; None if there is none."""
-        waiting = self._pending.values()
-        return next(
-            (at - wait for _, at, code, wait, _ in waiting if code not in except_codes), None
-        )
+        search = next(reversed(self._pending), None), except_codes
+        if search != self._searched:  # thousands of requests may be held
+            for _, deadline_ms, code, timeout_ms, _ in self._pending.values():
+                if code not in except_codes:
+                    return deadline_ms - timeout_ms
+            self._searched = search
+        return None
 
     def settle(self, reply: RemotingCommand) -> None:
         """Pass a reply to its callback.

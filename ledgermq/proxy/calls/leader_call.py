@@ -66,11 +66,15 @@ class LeaderCall(Struct, eq=False):
         """Send no further attempt, and pass a reply that still arrives to `on_late`.
 
         Returns:
-            The connection and the opaque of the last attempt, if that connection is open.
+            The `last_attempt`.
         """
         self._on_late = on_late
         if self._task is not None:
             self._task.cancel()
+        return self.last_attempt()
+
+    def last_attempt(self) -> tuple[Connection, int] | None:
+        """Return the connection and the opaque of the last attempt, if that connection is open."""
         connection = self.upstream.instance.transport.peek(self._address)
         return (connection, self._opaque) if connection else None
 

@@ -1,22 +1,24 @@
 """The pop requests behind a receive call."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from msgspec import Struct
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import start_task
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.clients.shared import MAX_SHARED_RESPONSE_BYTES
+from ledgermq.proxy.clients.watches import withdraw
 from ledgermq.proxy.popped import Popped
 from ledgermq.proxy.receipts import RELEASE_MS, renew_last
 from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.headers.pop import CancelPopRequest, PopMessageRequest
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.headers.pop import PopMessageRequest
 
 from .leader_call import LeaderCall, Outcome
 
@@ -24,7 +26,8 @@ log = get_logger(__name__)
 
 # Clients poll again at once, so an empty response of a broker that holds no more polls is delayed.
 _FULL_PAUSE_MS = 500
-_CANCEL_MS: Final = 3000
+# A broker ignores the withdrawal of a pop that it is just running, so that is repeated.
+_WITHDRAWALS, _WITHDRAWAL_S = 60, 0.05
 # Later messages wait for an ordered one, so its release takes effect at once.
 _ORDERED_RELEASE_MS: Final = 10
 _POP: Final = int(RequestCode.POP_MESSAGE)
@@ -86,15 +89,21 @@ class Pop(Struct, eq=False):
         self.client.shared.cancelled_ms = mono_ms()
         header = self.header
         if sent := call.cancel(self._on_late):
-            connection, opaque = sent
-            withdrawal = CancelPopRequest(
-                consumer_group=header.consumer_group,
-                topic=header.topic,
-                queue_id=header.queue_id,
-                lmq_cancels=opaque,
-            )
-            command = request(RequestCode.POLLING_INFO, withdrawal.to_ext())
-            connection.call(command, _CANCEL_MS, lambda _outcome: None)
+            withdraw(*sent, header.consumer_group, header.topic, header.queue_id)
+
+    async def end_after(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Have the broker respond once `wait` has returned; `done` still gets taken messages."""
+        header = self.header
+        await wait()
+        for _ in range(_WITHDRAWALS):
+            sent = self._call.last_attempt() if self._call else None
+            if sent:
+                withdraw(*sent, header.consumer_group, header.topic, header.queue_id)
+            await asyncio.sleep(_WITHDRAWAL_S)
+            if not (sent and sent[0].awaits(sent[1])):
+                break
+        self.cancel()
+        self.done(None)
 
     def _on_late(self, reply: RemotingCommand) -> None:
         if reply.code == ResponseCode.SUCCESS:
@@ -119,12 +128,17 @@ class Pop(Struct, eq=False):
 
 
 async def pop(
-    client: Consumer, header: PopMessageRequest, broker_name: str, timeout_ms: int
+    client: Consumer,
+    header: PopMessageRequest,
+    broker_name: str,
+    timeout_ms: int,
+    until: Callable[[], Awaitable[None]] | None = None,
 ) -> Popped | None:
-    """Run a `Pop`; cancelling the caller cancels it."""
+    """Run a `Pop`; cancelling the caller cancels it. For `until`, see `Pop.end_after`."""
     outcomes: asyncio.Queue[Popped | Exception | None] = asyncio.Queue()
     running = Pop(client, header, broker_name, outcomes.put_nowait)
     running.start(mono_ms() + timeout_ms)
+    ending = start_task(running.end_after(until)) if until else None
     try:
         outcome = await outcomes.get()
     except asyncio.CancelledError:
@@ -132,6 +146,9 @@ async def pop(
         if not outcomes.empty() and isinstance(late := outcomes.get_nowait(), Popped):
             release(client, late)
         raise
+    finally:
+        if ending is not None:
+            ending.cancel()
     if isinstance(outcome, Exception):
         raise outcome
     return outcome

@@ -128,6 +128,7 @@ class Consumer(Client):
             added = sum(topic not in self.subscriptions for topic in new)
             check_topic_count(len(self.subscriptions) + added)
             self.subscriptions |= new
+            self.shared.watches.wake(self)
             self.shared.roster.register(self)
 
     def note_receive(self) -> None:
@@ -155,6 +156,7 @@ class Consumer(Client):
         self.is_closed = True
         for end_pop in list(self.on_close):
             end_pop()
+        self.shared.watches.forget(self)
         unsettled = [held for held in self.renewals if held.is_handled]
         self.renewals.remove_all()
         hands_over = end is End.STOP and self.is_alive()

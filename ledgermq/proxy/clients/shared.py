@@ -20,6 +20,7 @@ from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.credentials import Credentials
 
 from .roster import Roster
+from .watches import Watches
 
 # A larger request of a producer uses the client's own connection. On a shared one it would delay
 # other clients, and a broker would close that connection if the request exceeded its limits.
@@ -39,6 +40,7 @@ class Shared:
         upstream: carries sends, pops and acks.
         bulk: carries the pops that are likely to get large responses.
         roster: registers the consumers.
+        watches: tell waiting simple consumers about messages in their other sources.
         has_failed: a background job has failed, so new connections must replace these.
         users: the number of clients that may use the connections, including closing ones.
         cancelled_ms: when a pop was last cancelled, on the clock of `mono_ms`.
@@ -55,6 +57,7 @@ class Shared:
     ) -> None:
         def follow(route: TopicRoute) -> None:
             self.roster.follow_routes()
+            self.watches.wake_all()
             on_route(route)
 
         self.keys = keys
@@ -70,6 +73,7 @@ class Shared:
         # With an identity it has connections of its own.
         self.bulk = Upstream(connect(identity=Identity("mqproxy", "PYTHON")))
         self.roster = Roster(self.upstream, tls, consumer_codes)
+        self.watches = Watches(self.upstream.instance)
         self.has_failed = False
         self.users = self.cancelled_ms = 0
         self.jobs = Tasks()
