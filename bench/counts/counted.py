@@ -12,7 +12,7 @@ from pathlib import Path
 
 from ledgermq.compiled import IS_COMPILED
 
-from . import compression, features, paths, servers
+from . import compression, features, paths, servers, waits
 from .world import World, remove_threads
 
 
@@ -50,7 +50,10 @@ def main(folder: str, unit: str, scale: str, *names: str) -> None:
     world = World(Path(folder), traces=unit == "bytecodes")
     remove_threads(world)
     for start, known in (
-        (servers.start_group, paths.OF_GROUP | features.OF_GROUP | compression.OF_GROUP),
+        (
+            servers.start_group,
+            paths.OF_GROUP | features.OF_GROUP | compression.OF_GROUP | waits.OF_GROUP,
+        ),
         (servers.start_master, paths.OF_MASTER),
     ):
         if chosen := {name: path for name, path in known.items() if name in names}:

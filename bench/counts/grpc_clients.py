@@ -12,7 +12,7 @@ from .http2 import Channel
 from .servers import GRPC_PORT, HOST
 
 IN_FLIGHT = 32
-_OK, _PRODUCER, _SIMPLE_CONSUMER = 20000, 1, 3
+_OK, _PRODUCER, SIMPLE_CONSUMER = 20000, 1, 3
 _PLACE = {"scheme": 1, "addresses": [{"host": HOST, "port": GRPC_PORT}]}
 _ids = count()
 # Nested messages are given as dicts, which the type stubs do not allow.
@@ -36,7 +36,7 @@ class GrpcClients:
         named = self._named
         self._producer, _ = await self._dial(_PRODUCER, publishing={"topics": [named]})
         wanted = {"group": named, "subscriptions": [{"topic": named, "expression": self._filter}]}
-        self._consumer, self._queue = await self._dial(_SIMPLE_CONSUMER, subscription=wanted)
+        self._consumer, self._queue = await self._dial(SIMPLE_CONSUMER, subscription=wanted)
         self._queue.id = -1
         return self
 

@@ -18,7 +18,7 @@ from . import ROLES
 # An event loop of asyncio with its private attributes, and its `role`.
 Loop = Any
 
-_ROUND_NS, _FSYNC_NS, _MAX_RUN_NS = 50_000, 300_000, 120 * 10**9
+_ROUND_NS, _FSYNC_NS, _MAX_RUN_NS = 50_000, 300_000, 300 * 10**9
 _SLOTS, _SLOT_WORDS = 65536, 1 + len(ROLES)
 
 
@@ -71,7 +71,7 @@ class World:
         while not task.done():
             self._round()
             if self._now_ns.value > end_ns:
-                raise TimeoutError(f"{coroutine} has not ended in two virtual minutes")
+                raise TimeoutError(f"{coroutine} has not ended in five virtual minutes")
             while self._between_rounds:
                 self._between_rounds.pop()()
         return task.result()
