@@ -157,7 +157,7 @@ place_compiled() {
 
 lint() {
     # -a looks into what the programs source.
-    "$venv/bin/shellcheck" -a fast-try.sh test.sh .ci/run bin/dledger/fast-try.sh bin/mq* \
+    "$venv/bin/shellcheck" -a deploy/container/healthcheck fast-try.sh test.sh .ci/run bin/dledger/fast-try.sh bin/mq* \
         bin/runserver.sh bin/runbroker.sh bin/tools.sh bin/namesrv-ctl.sh bin/broker-ctl.sh \
         tests/drill/boot_host.sh tests/drill/guest/init.sh &&
         tool ruff check . && tool ruff format --check . &&

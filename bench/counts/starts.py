@@ -12,11 +12,12 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 
 import click
 
-from ledgermq.local import Cluster, on_free_ports
+from ledgermq.local import Cluster, Node, on_free_ports
 from tests.support.cluster import ROOT
 from tests.support.releases import RELEASES
 
@@ -70,10 +71,10 @@ def instructions(code: str, words: list[str], env: dict[str, str]) -> int:
     return int(re.findall(r"I +refs: +([\d,]+)", done.stderr)[-1].replace(",", ""))
 
 
-def environment_for(cluster: Cluster) -> dict[str, str]:
-    """Return an environment in which commands find this cluster, and no other server."""
+def environment_for(cluster: Cluster, nodes: Iterable[Node]) -> dict[str, str]:
+    """Return an environment in which commands find this cluster, and only these servers."""
     folder = cluster.settings.folder
-    for node in cluster.nodes:
+    for node in nodes:
         (folder / "proc" / str(cluster.pid(node))).mkdir(parents=True)
     return {
         "PATH": os.environ["PATH"],
@@ -94,7 +95,7 @@ def main(starts: tuple[str, ...], baseline: str | None) -> None:
     checkouts = baseline or runs.checkout_of(RELEASES[-1]), ROOT
     grown = []
     with tempfile.TemporaryDirectory() as folder, Cluster(on_free_ports(Path(folder))) as cluster:
-        env = environment_for(cluster)
+        env = environment_for(cluster, cluster.nodes)
         click.echo("Millions of instructions before and now, and their ratio")
         least = instructions(_LIBRARIES, [], env)
         click.echo(f"{'Python with its libraries':42}{least / 1e6:7.0f}")

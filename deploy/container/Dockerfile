@@ -47,5 +47,8 @@ ENV BIND_ADDRESS=0.0.0.0
 USER 3000
 VOLUME /home/rocketmq/store
 
-HEALTHCHECK --interval=30s --timeout=10s --start-period=5m CMD ["ledgermq", "ready"]
+# Each container has its own /dev/shm, which is writable with --read-only too, and empty after a restart.
+ENV LEDGERMQ_PROBE_DIR=/dev/shm
+COPY deploy/container/healthcheck /opt/ledgermq/healthcheck
+HEALTHCHECK --interval=30s --timeout=10s --start-period=5m CMD ["bash", "/opt/ledgermq/healthcheck"]
 CMD ["mqbroker", "-h"]

@@ -11,21 +11,19 @@ import hmac
 import logging
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from itertools import accumulate, islice
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, cast, override
 
 from ledgermq.base import budget
 from ledgermq.base.config.values import Secret
 from ledgermq.base.errors import LedgerMQError, short_name
 from ledgermq.base.latency import Histogram
-from ledgermq.base.net.listening import Listener, listen, stop_listening
 from ledgermq.base.net.own_machine import Refusal, refuses_none
 from ledgermq.base.net.tls.certificates import Certificate
 from ledgermq.base.single_flight import SingleFlight
-from ledgermq.base.tasks import cancel_all
 
+from .http_server import HttpServer, method_and_path, response
 from .steps import longest_step_s
 
 if TYPE_CHECKING:
@@ -33,9 +31,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-_REQUEST_BYTES = 8192
-_REQUEST_S = 10.0
-_CHALLENGE = "WWW-Authenticate: Bearer\r\n"
 _BEARER = re.compile(r"(?im)^authorization:[ \t]*bearer +([^\r ]+)")
 # Lines per chunk: a response may have 50 MB, so it is built, kept and sent in chunks.
 _LINES = 200
@@ -94,7 +89,7 @@ def _samples(samples: float | Iterable[Sample]) -> Iterable[Sample]:
 Collect = Callable[[], Awaitable[Figures]]
 
 
-class MetricsServer:
+class MetricsServer(HttpServer):
     """Serves Prometheus; `collect` is called for each of its requests."""
 
     def __init__(
@@ -103,26 +98,20 @@ class MetricsServer:
         certificates: Callable[[], list[Certificate]] = list,
         token: Secret | None = None,
     ) -> None:
+        super().__init__()
         self._token = token
         self._collect = collect
         self._certificates = certificates
         self._refusal: Refusal = refuses_none
         # Concurrent scrapes share one rendered text.
         self._texts = SingleFlight(self._make_text)
-        self._servers: list[Listener] = []
-        self._connections: set[asyncio.Task[None]] = set()
 
     async def start(self, host: str, port: int, refusal: Refusal = refuses_none) -> None:
         """Listen. A taken port is reported in the log: it must not keep a broker from serving."""
         self._refusal = refusal
 
-        def connection() -> asyncio.Protocol:
-            return asyncio.StreamReaderProtocol(
-                asyncio.StreamReader(limit=_REQUEST_BYTES), self._serve
-            )
-
         try:
-            self._servers = await listen(connection, host, port)
+            await self.listen(host, port)
         except OSError as e:
             log.warning(
                 "no /metrics: cannot listen on port %d: %s. Choose another metricsPromExporterPort",
@@ -132,48 +121,23 @@ class MetricsServer:
         else:
             log.info("metrics: http://%s:%d/metrics", host, port)
 
-    async def close(self) -> None:
-        """Stop listening, and cancel the running responses."""
-        await stop_listening(self._servers)
-        await cancel_all(*self._connections)
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = cast("asyncio.Task[None]", asyncio.current_task())
-        self._connections.add(task)
-        writer.transport.set_write_buffer_limits(0)  # `drain` waits until all is read
-        is_answered = False
-        try:
-            with suppress(OSError, EOFError, asyncio.LimitOverrunError):
-                async with asyncio.timeout(_REQUEST_S):
-                    request = await reader.readuntil(b"\r\n\r\n")
-                    answer = await self._answer(request.decode("latin-1"), writer.transport)
-                    for part in answer:
-                        writer.write(part)
-                        await writer.drain()
-                    is_answered = True
-        finally:
-            self._connections.discard(task)
-            if is_answered:
-                writer.close()
-            else:  # an unread text would stay in memory
-                writer.transport.abort()
-
+    @override
     async def _answer(self, request: str, transport: asyncio.BaseTransport) -> list[bytes]:
         if reason := self._refusal(transport):
-            return _response("403 Forbidden", f"{reason}\n".encode())
+            return response("403 Forbidden", f"{reason}\n".encode())
         if not self._has_token(request):
-            return _response("401 Unauthorized", b"Send metricsToken as a bearer token\n")
-        method, path, *_ = [*request.split("\r\n", 1)[0].split(" "), "", ""]
-        if path.partition("?")[0] != "/metrics":
-            return _response("404 Not Found", b"The metrics are at /metrics\n")
+            return response("401 Unauthorized", b"Send metricsToken as a bearer token\n")
+        method, path = method_and_path(request)
+        if path != "/metrics":
+            return response("404 Not Found", b"The metrics are at /metrics\n")
         if method != "GET":
-            return _response("405 Method Not Allowed", b"Use GET\n")
+            return response("405 Method Not Allowed", b"Use GET\n")
         try:
             parts = await self._texts.run()
         except (LedgerMQError, OSError) as e:
             log.warning("no metrics for this request: %s", e)
-            return _response("503 Service Unavailable", f"{e}\n".encode())
-        return _response("200 OK", *parts)
+            return response("503 Service Unavailable", f"{e}\n".encode())
+        return response("200 OK", *parts)
 
     def _has_token(self, request: str) -> bool:
         found = _BEARER.search(request)
@@ -253,12 +217,3 @@ def _escaped(text: str) -> str:
     if text.isalnum():  # most are; this halves the time of a long text
         return text
     return text.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
-
-
-def _response(status: str, *body: bytes) -> list[bytes]:
-    head = (
-        f"HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
-        f"{_CHALLENGE if status.startswith('401') else ''}"
-        f"Content-Length: {sum(map(len, body))}\r\nConnection: close\r\n\r\n"
-    )
-    return [head.encode(), *body]

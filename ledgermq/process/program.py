@@ -32,6 +32,7 @@ from .daemon import (
 )
 from .event_loop import new_event_loop
 from .metrics import open_to_all
+from .probes import serving_probes
 from .reading import NOT_SET, Reading
 from .steps import StepWatch
 
@@ -51,7 +52,7 @@ class Program[C: ServerConfig](ABC):
     """
 
     def __init__(self, name: str, help_text: str) -> None:
-        self._log_file = f"{name}.log"
+        self._name = name
         self._help = help_text
         self.log = logging.getLogger(f"ledgermq.{name}")
         self.reporter = Reporter(f"mq{name}", self.log)
@@ -96,15 +97,19 @@ class Program[C: ServerConfig](ABC):
             self.reporter.warn(warnings, logged=False)
             sys.stdout.writelines(f"{x}\n" for x in config.lines(important=not options.print_all))
             return 0
-        start_log(self._log_file, warnings)
+        start_log(f"{self._name}.log", warnings)
         refused_start.save(config.PROGRAM, "")
         loaded.save(config.file)
         raise_file_limit()
         self.reporter.warn(warnings)
         self.prepare(reading)
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(self.serve(config, options))
+            runner.run(self._serve_with_probes(config, options))
         return 0
+
+    async def _serve_with_probes(self, config: C, options: Namespace) -> None:
+        async with serving_probes(self._name):
+            await self.serve(config, options)
 
     @contextmanager
     def short_steps(self) -> Iterator[None]:

@@ -86,7 +86,7 @@ _WITHOUT_JOB = "tests/sim/group/test_clients.py"
 # The long jobs that are not regular: the start of their names -> their inputs, besides their file.
 # Chart.yaml is no input, because every release changes its version.
 _CHART = [f"deploy/helm/ledgermq/{part}" for part in ("files/", "templates/", "values")]
-_DEPLOYED = "deploy/container/", *_CHART, "ledgermq/tooling/ready.py"
+_DEPLOYED = "deploy/container/", *_CHART, "ledgermq/tooling/ready.py", "ledgermq/process/probes.py"
 _MACHINE = [str(path) for path in Path(_GUEST).glob("*") if not path.match("test_*")]
 _APPLIED = "tests/drill/production/site.py", "ledgermq/deploy/", "deploy/ledgermq-"
 _INPUTS = {

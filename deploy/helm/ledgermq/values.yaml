@@ -58,7 +58,7 @@ broker:
   startupProbe:
     periodSeconds: 5
     failureThreshold: 360
-  # Default: `ledgermq ready`; the node votes, and has everything that its leader has committed. Updates and drains rely on that.
+  # Default: GET /ready; the node votes, and has everything that its leader has committed. Updates and drains rely on that.
   readinessProbe:
     timeoutSeconds: 10
   livenessProbe:

@@ -154,6 +154,22 @@ def test_values_that_people_type(render):
     assert ("PodDisruptionBudget", "broker") not in found
 
 
+@pytest.mark.parametrize("metrics", [False, True])
+def test_servers_get_http_probes_at_the_port_that_they_open(render, metrics):
+    found = render(EVERYTHING | {"metrics": {"enabled": metrics}})
+    workloads = [w for (kind, _), w in found.items() if kind in {"StatefulSet", "Deployment"}]
+    servers = [w for w in workloads if "start.py" in str(pod_of(w)["containers"][0]["command"])]
+    assert servers
+    for server in servers:
+        [container] = pod_of(server)["containers"]
+        ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+        assert str(ports["probes"]) == variables_of(server)["LEDGERMQ_PROBE_PORT"]
+        assert container["livenessProbe"]["httpGet"] == {"path": "/alive", "port": "probes"}
+        assert "exec" not in container["readinessProbe"]
+        if container["name"] == "broker":
+            assert container["readinessProbe"]["httpGet"] == {"path": "/ready", "port": "probes"}
+
+
 def test_own_node_selector_and_probe_handler_replace_the_common_ones(render):
     common = {"nodeSelector": {"disk": "ssd"}, "startupProbe": {"exec": {"command": ["true"]}}}
     own = {"nodeSelector": {"pool": "b"}, "startupProbe": {"tcpSocket": {"port": "fast"}}}

@@ -7,7 +7,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from ledgermq.base.config.values import Secret
-from ledgermq.process import metrics
+from ledgermq.process import http_server, metrics
 from ledgermq.process.metrics import Figures, MetricsServer
 from tests.support import free_ports, until
 
@@ -75,7 +75,7 @@ async def test_a_token_closes_the_metrics(served: Served, header: str, status: i
 async def test_who_never_reads_is_disconnected(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(metrics, "_REQUEST_S", 0.5)
+    monkeypatch.setattr(http_server, "_REQUEST_S", 0.5)
     served.is_ready.set()
     reader, writer = await served.ask()
     writer.transport.pause_reading()  # type: ignore[attr-defined]

@@ -11,11 +11,37 @@ standard library, so that it works with the image of any release; only small vol
 
 import json
 import os
+import subprocess
 import sys
 from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 _PREFIX = "SETTING_"
+# The servers of 0.10.0 have no HTTP probes, and a rollback may combine that image with this chart.
+_PROBES_OF_OLD_IMAGE = """
+import http.server, socket, socketserver, subprocess, sys, threading
+
+class Probes(http.server.BaseHTTPRequestHandler):
+    timeout = 10
+    options = {"/ready": [], "/alive": ["--alive"]}
+
+    def do_GET(self):
+        if self.path not in self.options:
+            return self.send_error(404)
+        command = ["ledgermq", "ready", *self.options[self.path]]
+        with locks[self.path]:
+            code = subprocess.run(command, capture_output=True, timeout=60).returncode
+        self.send_response_only(503 if code else 200)
+        self.end_headers()
+
+class Server(socketserver.ThreadingTCPServer):
+    allow_reuse_address = True
+    address_family = socket.AF_INET6 if socket.has_dualstack_ipv6() else socket.AF_INET
+
+locks = {path: threading.Lock() for path in Probes.options}
+Server(("", int(sys.argv[1])), Probes).serve_forever()
+"""
 _PEER_PORT = 40911
 _SIZE_KEYS = ("mappedFileSizeCommitLog", "mapedFileSizeCommitLog")
 _UNITS = {"Mi": 1 << 20, "Gi": 1 << 30, "M": 10**6, "G": 10**9}
@@ -130,6 +156,9 @@ def main(program: str, file: str) -> None:
     lines = (f"{key}={value.translate(_ESCAPES)}\n" for key, value in settings.items())
     Path(file).touch(mode=0o600)
     Path(file).write_text("".join(lines), "utf-8")
+    # Pods of an earlier chart lack the variable.
+    if (port := os.environ.get("LEDGERMQ_PROBE_PORT")) and not find_spec("ledgermq.process.probes"):
+        subprocess.Popen([sys.executable, "-c", _PROBES_OF_OLD_IMAGE, port])
     os.execvp(program, [program, "-c", file])
 
 

@@ -33,6 +33,7 @@ The server, its probes and `kubectl exec … mqadmin` share the name servers, th
 {{- end }}
 {{- end }}
 {{- if .program }}
+- {name: LEDGERMQ_PROBE_PORT, value: "10900"}
 {{- include "ledgermq.settings" . }}
 {{- end }}
 {{- end }}

@@ -53,6 +53,9 @@ template:
         {{- end }}
         ports:
           {{- toYaml (.ports | default list) | nindent 10 }}
+          {{- if .program }}
+          - {name: probes, containerPort: 10900}
+          {{- end }}
           {{- if and .program $all.metrics.enabled }}
           - {name: metrics, containerPort: 5557}
           {{- end }}

@@ -126,8 +126,8 @@ ports:
   - {name: raft, containerPort: 40911}
 probes:
   startupProbe: {tcpSocket: {port: main}}
-  readinessProbe: {exec: {command: [ledgermq, ready]}}
-  livenessProbe: {exec: {command: [ledgermq, ready, --alive]}}
+  readinessProbe: {httpGet: {path: /ready, port: probes}}
+  livenessProbe: {httpGet: {path: /alive, port: probes}}
 mounts:
   - {name: store, mountPath: /home/rocketmq/store}
 {{- with $all.peerAuth.secretName }}

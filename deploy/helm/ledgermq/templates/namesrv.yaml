@@ -41,7 +41,7 @@ accounts: {SERVER_PASSWORD: serverPassword}
 ports: [{name: main, containerPort: 9876}]
 probes:
   readinessProbe: {tcpSocket: {port: main}}
-  livenessProbe: {exec: {command: [ledgermq, ready, --alive]}}
+  livenessProbe: {httpGet: {path: /alive, port: probes}}
 mounts: [{name: kv-config, mountPath: /home/rocketmq/namesrv}]
 volumes: [{name: kv-config, emptyDir: {}}]
 {{- end }}

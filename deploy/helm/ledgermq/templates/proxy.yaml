@@ -21,7 +21,7 @@ accounts: {SERVER_PASSWORD: serverPassword}
 ports: [{name: grpc, containerPort: 8081}]
 probes:
   readinessProbe: {tcpSocket: {port: grpc}}
-  livenessProbe: {exec: {command: [ledgermq, ready]}}
+  livenessProbe: {httpGet: {path: /alive, port: probes}}
 # Until the Service sends no new client to this pod.
 lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
 {{- end }}

@@ -60,7 +60,7 @@ settings:
   rocketMQClusterName: {{ quote .Values.clusterName }}
 probes:
   readinessProbe: {tcpSocket: {port: group-0}}
-  livenessProbe: {exec: {command: [ledgermq, ready]}}
+  livenessProbe: {httpGet: {path: /alive, port: probes}}
 # Until the Service sends no new client to this pod.
 lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
 {{- end }}
