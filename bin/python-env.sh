@@ -93,22 +93,30 @@ try:
 except ImportError:
     print("python%d.%d" % sys.version_info[:2])
     sys.exit(5)
+if sys.version_info < (3, 14, 5):
+    sys.exit(6)
 '
 
 # Run each candidate: a version manager's shim can be on PATH without its Python. 3.14 comes first,
 # because lz4 has no wheel for 3.15. uv's folder is searched because uv may not be on PATH.
+# 3.14.0 to 3.14.4 pause large servers, so a later 3.14 replaces them, unless PYTHON names one.
 find_python() {
-    lacks_ensurepip=
+    lacks_ensurepip='' base_python=''
     of_uv=${UV_PYTHON_INSTALL_DIR:-${XDG_DATA_HOME:-${HOME:-}/.local/share}/uv/python}
     for candidate in ${PYTHON:+"$PYTHON"} python3.14 "$of_uv"/cpython-3.14*/bin/python3 \
         python3.15 python3 "$of_uv"/cpython-3.*/bin/python3; do
         # The C extensions rely on the GIL.
         case $candidate in "${PYTHON:-}") ;; "$of_uv"/*+freethreaded*) continue ;; esac
+        case $base_python:$candidate in ?*:python3.15) break ;; esac
         probe_output=$("$candidate" -I -c "$PROBE" 2>/dev/null)
         case $? in
         0)
             base_python=$candidate
             return 0
+            ;;
+        6)
+            base_python=${base_python:-$candidate}
+            [ "$candidate" != "${PYTHON:-}" ] || return 0
             ;;
         4) problem="is older than 3.14" ;;
         5)
@@ -121,7 +129,7 @@ find_python() {
             warn "PYTHON=$PYTHON $problem; looking for another."
         fi
     done
-    return 1
+    [ -n "$base_python" ]
 }
 
 fail_no_python() {

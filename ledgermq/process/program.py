@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Protocol, override
 
 from ledgermq import __version__
+from ledgermq.base import pausing_python
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.net.addresses import is_loopback
 from ledgermq.base.net.listening import wait_for_closing_ports
@@ -101,7 +102,7 @@ class Program[C: ServerConfig](ABC):
         refused_start.save(config.PROGRAM, "")
         loaded.save(config.file)
         raise_file_limit()
-        self.reporter.warn(warnings)
+        self.reporter.warn(warnings + pausing_python.warnings())
         self.prepare(reading)
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(self._serve_with_probes(config, options))

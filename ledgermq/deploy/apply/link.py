@@ -15,6 +15,7 @@ from typing import IO, Final, cast, get_type_hints
 
 import msgspec
 
+from ledgermq.base.pausing_python import FIRST_FIXED
 from ledgermq.deploy.service import PYTHON_ADVICE
 from ledgermq.tooling.command_line import tell
 from ledgermq.tooling.errors import CommandError
@@ -39,9 +40,21 @@ _MISSING: Final = (
     " standalone Python into the folder of --package (docs/deploy.md), or install"
     f" one. {PYTHON_ADVICE}"
 )
-_AS_ROOT: Final = (
-    f'{_RUN}; for p in {_PYTHONS}; do run "$p"; done; echo {shlex.quote(_MISSING)} >&2'
+_PAUSES: Final = f"import sys; sys.exit(sys.version_info >= {FIRST_FIXED})"
+# The replacement of a Python that pauses servers must take the same wheels, and build no less.
+_IS_BETTER: Final = (
+    "import ensurepip, os, sys, sysconfig;"
+    f" sys.exit(not {FIRST_FIXED} <= sys.version_info < (3, 15)"
+    ' or not os.path.exists(sysconfig.get_path("include") + "/Python.h"))'
 )
+_AS_ROOT: Final = "; ".join((
+    _RUN, 'passes() { "$1" -I -c "$2" 2>/dev/null; }',
+    f'better() {{ for q in {_PYTHONS}; do passes "$q" {shlex.quote(_IS_BETTER)} && run "$q"',
+    "done; }",
+    f'for p in {_PYTHONS}; do passes "$p" {shlex.quote(PROBE)} || continue',
+    f'passes "$p" {shlex.quote(_PAUSES)} && better', 'run "$p"', "done",
+    f"echo {shlex.quote(_MISSING)} >&2",
+))  # fmt: skip
 # The reply by which a machine asks for the standalone Python, which follows its size in bytes.
 _SEND: Final = "python"
 _UNPACK: Final = "; ".join((

@@ -359,7 +359,8 @@ async def test_a_whole_cluster_has_no_finding_until_a_name_server_dies(tmp_path)
         whole = await mqadmin("doctor", "-n", where, "-t", "T")
         broken = await mqadmin("doctor", "-n", f"{where};127.0.0.1:{dead}", "--json")
 
-    verdict, note = (line for line in whole.out.splitlines() if "no C extensions" not in line)
+    lines = whole.out.splitlines()
+    verdict, note = (x for x in lines if "no C extensions" not in x and "run Python" not in x)
     assert (whole.code, verdict, "was founded" in note) == (0, "No problem found.", True)
     assert broken.code == 1
     [finding] = broken.json
@@ -481,6 +482,13 @@ def test_a_new_group_with_users_names_the_node_that_it_waits_for():
     statuses = {LEADER: waits, FOLLOWER: PeerError(14, "this node cannot check users")}
     [found] = found_in(facts_of({"n": info(LEADER, FOLLOWER, first_id=1)}, statuses=statuses))
     assert (found.evidence, "firewall" in found.cause) == ("waits for n2 at c:20911", True)
+
+
+def test_a_python_that_pauses_brokers_is_named():
+    own = UP | {"brokerVersionDesc": "ledgermq-0.10.0"}
+    statuses = {"a:1": own, "b:1": own | {"pausingPython": "3.14.4"}}
+    facts = facts_of({"n": info(*statuses)}, statuses=statuses, now_ms=60_000)
+    assert "at b:1 run Python 3.14.4. " in next(command.installations.notes(facts.statuses))
 
 
 def test_another_release_open_metrics_and_pure_python_are_named():

@@ -16,6 +16,7 @@ FIND = 'if find_python; then echo "took $base_python"; else fail_no_python; fi'
 USABLE = "exit 0"
 SHIM = 'echo "pyenv: command not found" >&2; exit 127'
 TOO_OLD = "exit 4"
+PAUSING = "exit 6"
 NO_ENSUREPIP = "echo python3.14; exit 5"
 
 
@@ -38,6 +39,10 @@ def tools(tmp_path: Path) -> Path:
         ),
         pytest.param({"python3.14": NO_ENSUREPIP, "python3": USABLE}, "python3", id="no ensurepip"),
         pytest.param({"python3.14": TOO_OLD, "python3": USABLE}, "python3", id="too old inside"),
+        pytest.param(
+            {"python3.14": PAUSING, "python3.15": USABLE}, "python3.14", id="lz4 before pauses"
+        ),
+        pytest.param({"python3": PAUSING}, "python3", id="only one that pauses"),
     ],
 )
 def test_uses_the_first_working_python(tools: Path, pythons: dict[str, str], taken: str) -> None:
@@ -72,6 +77,9 @@ def test_finds_a_python_that_only_uv_knows(
     sh.program(tools / "python3.15", USABLE)
     with_lz4 = install("3.14.8", USABLE)
     assert taken() == f"took {with_lz4}\n"
+    sh.program(tools / "python3.14", PAUSING)
+    install("3.14.2", PAUSING)
+    assert taken() == f"took {with_lz4}\n"
 
 
 def test_creates_the_environment_with_the_target_of_a_link(tools: Path, tmp_path: Path) -> None:
@@ -81,9 +89,12 @@ def test_creates_the_environment_with_the_target_of_a_link(tools: Path, tmp_path
     assert result.stdout == f"{real.resolve()} -m venv\n"
 
 
-def test_prefers_the_python_of_the_environment_variable(tools: Path, tmp_path: Path) -> None:
-    sh.program(tools / "python3", USABLE)
-    mine = sh.program(tmp_path / "my pythons" / "python3.14", USABLE)
+@pytest.mark.parametrize("text", [USABLE, PAUSING])
+def test_prefers_the_python_of_the_environment_variable(
+    tools: Path, tmp_path: Path, text: str
+) -> None:
+    sh.program(tools / "python3.14", USABLE)
+    mine = sh.program(tmp_path / "my pythons" / "python3.14", text)
     assert sh.call(FIND, PATH=tools, PYTHON=mine).stdout == f"took {mine}\n"
 
 

@@ -208,6 +208,27 @@ def test_a_machine_without_python_is_told_how_to_get_one(tmp_path):
     assert done.stderr.endswith("UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.14\n")
 
 
+@pytest.mark.parametrize(
+    ("kinds", "taken"),
+    [
+        ("pausing other better", "better"),
+        ("pausing other", "pausing"),
+        ("other better", "other"),
+        ("unusable other pausing better", "other"),
+    ],
+)
+def test_a_python_that_pauses_servers_gives_way_to_a_better_one(tmp_path, kinds, taken):
+    checks = {"usable": link.PROBE, "pausing": link._PAUSES, "better": link._IS_BETTER}
+    for kind in kinds.split():
+        passed = " | ".join(f'"${name}"' for name in checks if name in {"usable", kind})
+        text = f"case $3 in {passed}) ;; *json*) echo {kind} ;; *) exit 1 ;; esac"
+        (tmp_path / kind).write_text(f"#!/bin/sh\n{'exit 1' if kind == 'unusable' else text}\n")
+        (tmp_path / kind).chmod(0o755)
+    script = link._AS_ROOT.replace(link._PYTHONS, kinds)
+    env = checks | {"PATH": str(tmp_path)}
+    assert subprocess.check_output(["/bin/sh", "-c", script], env=env, text=True) == f"{taken}\n"
+
+
 def test_a_new_machine_gets_the_files_of_a_running_one(run, fleet):
     """The new machine also gets the passwords in those files."""
     more = f"deleteWhen=05\nmetricsPromExporterHost={HOSTS[0]}\nmetricsToken=real\n"

@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator, Mapping
 
+from ledgermq.base.pausing_python import WHAT_TO_DO
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.compiled import HOW_TO_COMPILE
-from ledgermq.remoting.bodies.route import IS_PURE
+from ledgermq.remoting.bodies.route import IS_PURE, PAUSING_PYTHON
 from ledgermq.remoting.message.compression import missing_libraries
 
 from .finding import Finding
@@ -31,9 +32,13 @@ def findings(statuses: Mapping[str, object]) -> Iterator[Finding]:
 
 
 def notes(statuses: Mapping[str, object]) -> Iterator[str]:
-    """Yield notes about brokers without C extensions, and about what this installation lacks."""
+    """Yield notes about the brokers' Python and C extensions, and what this installation lacks."""
     if pure := [address for address, status in _own(statuses).items() if IS_PURE in status.table]:
         yield f"Note: the brokers at {', '.join(pure)} have no C extensions. {HOW_TO_COMPILE}."
+    pythons = {a: status.table.get(PAUSING_PYTHON) for a, status in _own(statuses).items()}
+    for version in sorted(set(filter(None, pythons.values()))):
+        places = ", ".join(address for address in pythons if pythons[address] == version)
+        yield f"Note: the brokers at {places} run Python {version}. {WHAT_TO_DO}."
     if missing := missing_libraries(of_all=True):
         yield (
             f"Note: this installation lacks {missing}. Its consumers and its mqproxy cannot read"
