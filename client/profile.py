@@ -6,7 +6,6 @@ Its lines `key: value` are both YAML and properties, so Java's tools read the sa
 import json
 import os
 import re
-import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -80,6 +79,8 @@ class Profile:
 
 def new_password() -> str:
     """Return a random password. It begins with a letter, so Java's YAML reads it as a text."""
+    import secrets  # noqa: PLC0415 (slow, and most commands create no password)
+
     return f"k{secrets.token_hex(24)}"
 
 

@@ -3,7 +3,6 @@
 import errno
 import fcntl
 import os
-import tempfile
 from pathlib import Path
 
 # The file system has no F_FULLFSYNC, for example a network share. SQLite falls back to fsync after
@@ -69,6 +68,8 @@ def write_durably(
     Raises:
         OSError: the file cannot be written; it is unchanged.
     """
+    import tempfile  # noqa: PLC0415 (slow, and most commands write no file)
+
     fd, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(fd, "wb") as file:

@@ -25,6 +25,7 @@ def test_every_public_name_of_the_local_cluster_can_be_imported():
 
 def test_status_imports_no_other_command_and_leaves_the_collector_on():
     unused = "ledgermq.deploy ledgermq.admin ledgermq.client.producer ledgermq.tooling.ready"
+    unused += " tempfile logging.handlers"
     code = (
         "import gc, sys; from ledgermq.local.cli import cli; cli.get_command(None, 'status');"
         "print(gc.isenabled(), [name for name in sys.argv[1:] if name in sys.modules])"
