@@ -2,17 +2,22 @@
 
 import asyncio
 import os
+import signal
 import subprocess
+import sys
 import threading
 from pathlib import Path
 
 import pytest
 
 from ledgermq.local import Cluster, on_free_ports
+from ledgermq.local.machine.ports import has_listener
 from ledgermq.process import probes
 from ledgermq.tooling.waiting import wait_for
+from tests.support import free_ports
 
-HEALTHCHECK = Path(__file__).resolve().parents[3] / "deploy/container/healthcheck"
+DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
+HEALTHCHECK = DEPLOY / "container/healthcheck"
 
 
 async def get(port: int, path: str, method: str = "GET") -> tuple[int, str]:
@@ -80,7 +85,7 @@ async def test_health_check_needs_every_running_server(
 def test_real_servers_without_a_majority_are_only_alive(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(os.environ, probes.FOLDER_VARIABLE, str(tmp_path))
+    monkeypatch.setenv(probes.FOLDER_VARIABLE, str(tmp_path))
     with Cluster(on_free_ports(tmp_path / "cluster")) as cluster:
         assert wait_for(lambda: healthcheck(tmp_path) == 0, 30)
         for _ in range(2):
@@ -91,3 +96,21 @@ def test_real_servers_without_a_majority_are_only_alive(
         port = int(file.name.rpartition("-")[2])
         assert [asyncio.run(get(port, path))[0] for path in ("/ready", "/alive")] == [503, 200]
         assert healthcheck(tmp_path) == 1
+
+
+@pytest.mark.slow
+def test_the_chart_runs_ledgermq_ready_for_an_image_without_probes(tmp_path: Path) -> None:
+    (tmp_path / "old/ledgermq/process").mkdir(parents=True)
+    for name, text in {"mqnamesrv": "", "ledgermq": '[ "$*" = "ready --alive" ]'}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    [port] = free_ports(1)
+    env = {"PATH": str(tmp_path), "PYTHONPATH": "old", probes.PORT_VARIABLE: str(port)}
+    command = sys.executable, "-S", DEPLOY / "helm/ledgermq/files/start.py", "mqnamesrv", "conf"
+    with subprocess.Popen(command, cwd=tmp_path, env=env, start_new_session=True) as pod:
+        try:
+            assert wait_for(lambda: has_listener("127.0.0.1", port), 20)
+            found = [asyncio.run(get(port, path))[0] for path in ("/ready", "/alive", "/")]
+        finally:
+            os.killpg(pod.pid, signal.SIGKILL)
+    assert found == [503, 200, 404]
