@@ -29,7 +29,6 @@ STARTS = (
     "ledgermq status",
     "ledgermq start",
     "ledgermq kill-leader",
-    "ledgermq restart n1",
     "mqadmin clusterList",
     "mqadmin topicList",
     "mqadmin updateTopic -c RaftCluster -t T",
@@ -40,7 +39,7 @@ STARTS = (
 # The libraries without which no command of mqadmin works; no start can cost less.
 _LIBRARIES = "import asyncio, click, msgspec, os; os._exit(0)"
 _MAINS = {"ledgermq": "ledgermq.local.cli", "mqadmin": "ledgermq.admin.mqadmin"}
-# The process ends at its first connection, so no command changes the cluster.
+# The process ends at its first connection, so none of these commands changes the cluster.
 _UNTIL_CONNECT = """
 import os, socket
 socket.socket.connect = socket.socket.connect_ex = lambda *_: os._exit(0)

@@ -49,10 +49,10 @@ _IS_BETTER: Final = (
 )
 _AS_ROOT: Final = "; ".join((
     _RUN, 'passes() { "$1" -I -c "$2" 2>/dev/null; }',
-    f'better() {{ for q in {_PYTHONS}; do passes "$q" {shlex.quote(_IS_BETTER)} && run "$q"',
+    f'run_better() {{ for q in {_PYTHONS}; do passes "$q" {shlex.quote(_IS_BETTER)} && run "$q"',
     "done; }",
     f'for p in {_PYTHONS}; do passes "$p" {shlex.quote(PROBE)} || continue',
-    f'passes "$p" {shlex.quote(_PAUSES)} && better', 'run "$p"', "done",
+    f'passes "$p" {shlex.quote(_PAUSES)} && run_better', 'run "$p"', "done",
     f"echo {shlex.quote(_MISSING)} >&2",
 ))  # fmt: skip
 # The reply by which a machine asks for the standalone Python, which follows its size in bytes.
