@@ -13,8 +13,7 @@ import pytest
 from ledgermq.local import Cluster, on_free_ports
 from ledgermq.local.machine.ports import has_listener
 from ledgermq.process import probes
-from ledgermq.tooling.waiting import wait_for
-from tests.support import free_ports
+from tests.support import free_ports, wait_until
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 HEALTHCHECK = DEPLOY / "container/healthcheck"
@@ -87,7 +86,7 @@ def test_real_servers_without_a_majority_are_only_alive(
 ) -> None:
     monkeypatch.setenv(probes.FOLDER_VARIABLE, str(tmp_path))
     with Cluster(on_free_ports(tmp_path / "cluster")) as cluster:
-        assert wait_for(lambda: healthcheck(tmp_path) == 0, 30)
+        wait_until(lambda: healthcheck(tmp_path) == 0, 30)
         for _ in range(2):
             cluster.wait_for_leader()
             cluster.kill_leader()
@@ -109,7 +108,7 @@ def test_the_chart_runs_ledgermq_ready_for_an_image_without_probes(tmp_path: Pat
     command = sys.executable, "-S", DEPLOY / "helm/ledgermq/files/start.py", "mqnamesrv", "conf"
     with subprocess.Popen(command, cwd=tmp_path, env=env, start_new_session=True) as pod:
         try:
-            assert wait_for(lambda: has_listener("127.0.0.1", port), 20)
+            wait_until(lambda: has_listener("127.0.0.1", port), 20)
             found = [asyncio.run(get(port, path))[0] for path in ("/ready", "/alive", "/")]
         finally:
             os.killpg(pod.pid, signal.SIGKILL)
