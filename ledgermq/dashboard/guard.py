@@ -8,16 +8,18 @@ users of the machine, so it also demands the *pass* in the address that it print
 
 import asyncio
 import logging
+import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from aiohttp import web
 
 from .render import Look, Renderer
 from .routes import PAGES
 from .users import OPERATE, Users
+from .view import url
 
 log = logging.getLogger("ledgermq.dashboard.actions")
 
@@ -124,11 +126,13 @@ class Guard:
         if self._pass and (answer := self._without_pass(request)) is not None:
             return answer
         if not self.is_known(request) and not request.path.startswith(_OPEN_PATHS):
-            return web.Response(status=303, headers={"Location": "/login"})
+            return _to_login(request)
         if request.method in {"GET", "HEAD"}:
             return None
-        token = (await request.post()).get("token", "")
-        if not (isinstance(token, str) and _equal(token, self.user(request).token)):
+        token = str((await request.post()).get("token", ""))
+        if request.path == "/login":  # its form is the same for all, because a tab may be old
+            return None if _equal(token, self._token) else self._login_page(request, 403)
+        if not _equal(token, self.user(request).token):
             return web.Response(status=403, text="This form is too old. Load the page again.")
         if request.path not in _FOR_ALL and not self.user(request).operates:
             return web.Response(status=403, text="You may look, and not change anything.")
@@ -163,9 +167,11 @@ class Guard:
     async def _show_login(self, request: web.Request) -> web.Response:
         return self._login_page(request)
 
-    def _login_page(self, request: web.Request, *, failed: bool = False) -> web.Response:
-        html = self._renderer.login(self.look(request), failed=failed)
-        return web.Response(text=html, content_type="text/html", status=401 if failed else 200)
+    def _login_page(self, request: web.Request, status: int = 200) -> web.Response:
+        look = replace(self.look(request), token=self._token)
+        problem = {401: "login_failed", 403: "login_too_old"}.get(status, "")
+        html = self._renderer.login(look, url("/login", next=_next_page(request)), problem)
+        return web.Response(text=html, content_type="text/html", status=status)
 
     async def _log_in(self, request: web.Request) -> web.Response:
         form = await request.post()
@@ -173,13 +179,16 @@ class Guard:
         stored = self._users.stored(name) if self._users else ""
         if not await self._knows(name, password):
             log.warning("%s %s login failed", name, request.remote)
-            return self._login_page(request, failed=True)
+            return self._login_page(request, 401)
         log.info("%s %s logged in", name, request.remote)
         now_s = time.monotonic()
         self._logins = {key: old for key, old in self._logins.items() if old.end_s > now_s}
-        key = secrets.token_urlsafe()
-        self._logins[key] = _Login(name, stored, secrets.token_urlsafe(), now_s + _SESSION_S)
-        answer = web.Response(status=303, headers={"Location": "/"})
+        key, earlier = secrets.token_urlsafe(), self._login(request)
+        # The forms in this user's other tabs stay valid.
+        token = earlier.token if earlier and earlier.name == name else secrets.token_urlsafe()
+        self._logins.pop(request.cookies.get(_COOKIE, ""), None)
+        self._logins[key] = _Login(name, stored, token, now_s + _SESSION_S)
+        answer = web.Response(status=303, headers={"Location": _next_page(request) or "/"})
         answer.set_cookie(_COOKIE, key, httponly=True, samesite="Strict", max_age=_SESSION_S)
         return answer
 
@@ -192,6 +201,23 @@ class Guard:
     async def _log_out(self, request: web.Request) -> web.Response:
         self._logins.pop(request.cookies.get(_COOKIE, ""), None)
         return web.Response(status=303, headers={"Location": "/login"})
+
+
+def _to_login(request: web.Request) -> web.Response:
+    """Lead to the login, and from there to the requested page, or to that of a form."""
+    referrer = re.sub(r"^\w+://[^/]*", "", request.headers.get("Referer", ""))
+    wanted = _own_page(request.raw_path if request.method == "GET" else referrer)
+    return web.Response(status=303, headers={"Location": url("/login", next=wanted)})
+
+
+def _next_page(request: web.Request) -> str:
+    return _own_page(request.query.get("next", ""))
+
+
+def _own_page(address: str) -> str:
+    """Return the path and query of one of the dashboard's pages; "" for any other address."""
+    is_plain = address.isascii() and address.isprintable()
+    return address if is_plain and address.partition("?")[0] in PAGES and address != "/" else ""
 
 
 def _equal(one: str, other: str) -> bool:

@@ -102,9 +102,9 @@ class Renderer:
         """Return what changes while the page is open."""
         return self._render("content.html", look, page=page)
 
-    def login(self, look: Look, *, failed: bool) -> str:
-        """Return the page with the login."""
-        return self._render("login.html", look, failed=failed)
+    def login(self, look: Look, action: str, problem: str) -> str:
+        """Return the page with the login; `problem` is the name of a text, or ""."""
+        return self._render("login.html", look, action=action, problem=problem)
 
     def _render(self, template: str, look: Look, **values: object) -> str:
         t = translator(look.language)

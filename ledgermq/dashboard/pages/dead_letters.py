@@ -12,7 +12,7 @@ from ledgermq.client.admin.replay import unreplayed_offsets
 from ledgermq.client.admin.session import TopicMissingError
 from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.admin.topics import topic_offsets
-from ledgermq.client.errors import ClientError
+from ledgermq.client.errors import AdminError, ClientError
 from ledgermq.dashboard.acting import require_group
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import Ask, Done, action, page
@@ -70,17 +70,23 @@ async def _row(ask: Ask, group: str) -> list[object]:
 
 async def _of_group(ask: Ask, group: str) -> Page:
     t, found, pager = ask.t, list[MessageExt](), Pager("")
+    search = Search([Field("group", value=group, kind="hidden"), *times(ask)])
+    above = Link(t("dead_letters"), "/dead-letters")
+    try:
+        time_range(ask)
+    except AdminError as e:  # the search stays, so that the user can correct it
+        problem = Card(t("dead_letters"), [Empty(e.problem, e.next_step)])
+        return Page(group, [search, problem], above=above)
     with suppress(TopicMissingError):  # the first dead letter creates the topic
         found, pager = await page_by_time(ask, "/dead-letters", DLQ_PREFIX + group)
     waiting = await _waiting(ask, group)
     note = t("not_redelivered_count", count=_count(ask, waiting))
-    search = Search([Field("group", value=group, kind="hidden"), *times(ask)])
     export = Link(t("export"), url("/dead-letters/export", **ask.values))
     return Page(
         group,
         [search, Card(t("dead_letters"), [_table(ask, found, waiting), pager], note=note)],
         [export, *(_forms(ask, group, waiting) if ask.operates and found else [])],
-        above=Link(t("dead_letters"), "/dead-letters"),
+        above=above,
     )
 
 
