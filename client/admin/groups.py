@@ -209,6 +209,39 @@ async def reset_offsets(
     return moved.offset_table if moved else None
 
 
+async def reset_up_to(
+    session: Session, group: str, topic: str, at_ms: int | None, limits: Mapping[MessageQueue, int]
+) -> int:
+    """Move a consumer group to a time, None for the end; return the number of moved queues.
+
+    It skips no message from these offsets on, and none in other queues.
+    """
+    moved = set[MessageQueue]()
+
+    async def move(name: str, address: str) -> None:
+        own = {q.queue_id: offset for q, offset in limits.items() if q.broker_name == name}
+        header = InvokeResetOffsetRequest(
+            topic=topic,
+            group=group,
+            timestamp=-1 if at_ms is None else at_ms,
+            lmq_skip_to=",".join(str(own.get(n, 0)) for n in range(max(own, default=0) + 1)),
+        )
+        table = await reset_offsets(session, address, header)
+        moved.update(table or ())
+        # Brokers that do not know the limits have only moved the group back.
+        for queue in (q for q in limits if q.broker_name == name):
+            offset, queue_id = limits[queue], queue.queue_id
+            if table is None:
+                await put_offset(session, address, group, topic, queue_id, offset)
+                moved.add(queue)
+            elif table.get(queue, offset) < offset:
+                single = replace(header, queue_id=queue_id, offset=offset, lmq_skip_to=None)
+                await reset_offsets(session, address, single)
+
+    await in_turn(await session.leaders_of(topic), move)
+    return len(moved)
+
+
 async def skip_first_of_key(
     session: Session, group: str, topic: str, key: str, offset: int | None = None
 ) -> tuple[str, SkipKeyResponse]:

@@ -42,6 +42,7 @@ class Kind(StrEnum):
     DELETES = "deletes"
     DELAYED = "delayed"
     HIDES = "hides"
+    EXPIRES = "expires"
     GIVES_UP = "gives_up"
     UNREACHABLE = "unreachable"
     UNKNOWN = "unknown"
@@ -57,6 +58,7 @@ _SENTENCES: Final = {
     Kind.DELETES: "this deletes {count} stored message{s} of {topic}",
     Kind.DELAYED: "this drops any delayed or uncommitted messages of {topic}",
     Kind.HIDES: "this hides {count} stored message{s} of {topic} from all consumers",
+    Kind.EXPIRES: "this removes {count} stored message{s} of {topic}, read or not",
     Kind.GIVES_UP: "retention may now remove the unread messages of {topic} like read ones, without"
     " a report",
     Kind.UNREACHABLE: "the broker group {name} cannot be reached, so it does not get the change",
@@ -88,7 +90,7 @@ Effects = AsyncIterator[Effect]
 Leaders = Collection[str] | None
 
 
-async def preview(effects: Effects) -> list[Effect]:
+async def preview(effects: Effects, most: int = _MOST_EFFECTS) -> list[Effect]:
     """Collect the effects of a change. An error, or too long a wait, becomes the last one."""
     found: list[Effect] = []
     failure: list[Effect] = []
@@ -100,8 +102,8 @@ async def preview(effects: Effects) -> list[Effect]:
     except (LedgerMQError, TimeoutError) as e:
         cause = e.problem if isinstance(e, ClientError) else str(e) or "the brokers are too slow"
         failure = [Effect(Kind.UNKNOWN, cause)]
-    if (more := len(found) - _MOST_EFFECTS) > 0:
-        found[_MOST_EFFECTS:] = [Effect(Kind.MORE, number=more)]
+    if (more := len(found) - most) > 0:
+        found[most:] = [Effect(Kind.MORE, number=more)]
     return found + failure
 
 
@@ -141,6 +143,25 @@ async def of_reset(
     queues = _of_topic(everything, topic)
     for effect in await _moves(session, group, queues, await _offsets_at(session, queues, at_ms)):
         if skips or effect.kind is not Kind.LOSES:
+            yield effect
+    yield _retries(group, topic, everything)
+
+
+async def reset_targets(
+    session: Session, group: str, topic: str, at_ms: int | None
+) -> dict[MessageQueue, int]:
+    """Return the offsets that a reset to a time, None for the end, would give a group now."""
+    return await _offsets_at(session, await _queues(session, group, topic), at_ms)
+
+
+async def of_move(
+    session: Session, group: str, topic: str, offsets: Mapping[MessageQueue, int], *, repeats: bool
+) -> Effects:
+    """A consumer group continues at these offsets; without `repeats` it only goes forward."""
+    everything = await _queues(session, group)
+    queues = _of_topic(everything, topic) or await _queues(session, group, topic)
+    for effect in await _moves(session, group, queues, offsets):
+        if repeats or effect.kind is not Kind.REPEATS:
             yield effect
     yield _retries(group, topic, everything)
 
@@ -295,6 +316,12 @@ async def of_expiry(
     session: Session, topic: str, before_ms: int, leaders: Leaders = None
 ) -> Effects:
     """The messages that were stored before a time are removed."""
+    stored = await topic_offsets(session, topic)
+    addresses = present_leaders((await session.route(topic)).broker_datas)
+    reached = [q for q in stored if leaders is None or addresses.get(q.broker_name) in leaders]
+    firsts = await _first_offsets(session, reached, before_ms)
+    expired = sum(max(0, first - stored[queue].min_offset) for queue, first in firsts.items())
+    yield Effect(Kind.EXPIRES, "", topic, expired)
     for group in filterfalse(is_broker_group, await groups_of(session, topic)):
         queues = await _queues(session, group, topic, leaders)
         offsets = await _offsets_at(session, queues, before_ms)
@@ -339,6 +366,12 @@ async def _offsets_at(
 ) -> dict[MessageQueue, int]:
     if at_ms is None:
         return {queue: at.broker_offset for queue, at in queues.items()}
+    return await _first_offsets(session, queues, at_ms)
+
+
+async def _first_offsets(
+    session: Session, queues: Iterable[MessageQueue], at_ms: int
+) -> dict[MessageQueue, int]:
     leaders = present_leaders((await session.cluster_info()).broker_addr_table.values())
     asked = [queue for queue in queues if queue.broker_name in leaders]
     found = (offset_at(session, leaders[q.broker_name], q.topic, q.queue_id, at_ms) for q in asked)

@@ -2,25 +2,33 @@
 
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 
 from ledgermq.client.admin.groups import group_names
 from ledgermq.client.admin.previews import Effects, Kind, preview, unreachable
+from ledgermq.client.admin.topics import topic_config
 from ledgermq.client.errors import AdminError
 
 from .routes import Ask, Preview
 
-_LOSSES = frozenset({Kind.LOSES, Kind.DELETES, Kind.DELAYED, Kind.HIDES, Kind.UNKNOWN, Kind.MORE})
+_HARMLESS = frozenset({Kind.REPEATS, Kind.RETRIES, Kind.MEMBERS, Kind.UNREACHABLE})
+# A dialog scrolls, so it can name far more consumer groups than a terminal.
+_MOST_EFFECTS = 2000
+
+
+class GoneError(AdminError):
+    """The consumer group or the topic of a page or a dialog does not exist."""
 
 
 async def counted(ask: Ask, effects: Effects) -> Preview:
     """Return what a change would do, in the user's language."""
     texts, losses = [], Counter[str]()
-    for kind, name, topic, number, is_bound in await preview(effects):
+    for kind, name, topic, number, is_bound in await preview(effects, _MOST_EFFECTS):
         count = ask.t("at_most", count=f"{number:,}") if is_bound else f"{number:,}"
         if kind is not Kind.UNREACHABLE:
             texts.append(ask.t(f"effect_{kind}", name=name, topic=topic, count=count))
-        if kind in _LOSSES:
-            losses[kind] += max(number, 1)
+        if kind not in _HARMLESS:
+            losses[kind if kind is Kind.UNKNOWN else f"{kind} {name} {topic}"] += max(number, 1)
     return Preview(texts or ([] if ask.watch.missing() else [ask.t("effect_none")]), losses)
 
 
@@ -35,7 +43,14 @@ async def require_all_groups(ask: Ask, topics: Iterable[str] = ()) -> None:
 
 
 async def require_group(ask: Ask, group: str) -> None:
-    """Raise AdminError unless a consumer group exists; brokers would create it."""
+    """Raise GoneError unless a consumer group exists; brokers would create it."""
     if group not in await group_names(ask.session):
         await require_all_groups(ask)
-        raise AdminError(ask.t("no_such_group", name=group), ask.t("no_such_group_next"))
+        raise GoneError(ask.t("no_such_group", name=group), ask.t("no_such_group_next"))
+
+
+async def require_topic(ask: Ask, topic: str) -> None:
+    """Raise GoneError unless a broker has a topic."""
+    if not await ask.session.at_leaders(partial(topic_config, topic=topic)):
+        await require_all_groups(ask, [topic])
+        raise GoneError(ask.t("topic_gone", name=topic), ask.t("topic_gone_next"))

@@ -1,8 +1,11 @@
 """Pages and actions by path; the modules in `pages/` add theirs."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
+
+import msgspec
 
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
@@ -49,6 +52,14 @@ class Ask:
         """Return a value that is one of the choices, else the first of them."""
         value = self.value(name)
         return value if value in choices else next(iter(choices), "")
+
+    @property
+    def shown(self) -> Preview:
+        """The basis and the greatest losses that the dialog has shown for its present values."""
+        with suppress(msgspec.DecodeError):
+            losses = msgspec.json.decode(self.value("shown") or "{}", type=dict[str, int])
+            return Preview((), losses, self.value("basis"))
+        return Preview()
 
     def total(self, count: int) -> int | str:
         """Return a sum over the broker groups. While one is missing, that is only a minimum."""
@@ -102,14 +113,22 @@ class Done(NamedTuple):
 
 
 class Preview(NamedTuple):
-    """What an action would do: its sentences, and the size of each kind of loss."""
+    """What an action would do. Its dialog sends the last two fields back with the confirmation.
+
+    Attributes:
+        texts: the sentences of the dialog.
+        losses: the size of each loss, by its kind, its consumer group and its topic.
+        basis: the positions on which the counts rest; they must not change at all.
+    """
 
     texts: Sequence[str] = ()
     losses: Mapping[str, int] = {}
+    basis: str = ""
 
-    def exceeds(self, shown: Mapping[str, int]) -> bool:
-        """Whether a loss has grown from none, or has doubled, since the user has seen it."""
-        return any(count >= max(1, 2 * shown.get(kind, 0)) for kind, count in self.losses.items())
+    def exceeds(self, shown: Preview) -> bool:
+        """Whether the basis has changed, or a loss is new or has doubled, since the user saw it."""
+        grown = (n >= max(1, 2 * shown.losses.get(key, 0)) for key, n in self.losses.items())
+        return any(grown) or self.basis != shown.basis
 
 
 ShowPage = Callable[[Ask], Awaitable[Page]]

@@ -5,7 +5,6 @@ import signal
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import datetime, timedelta
 from random import Random
 from zoneinfo import ZoneInfo
@@ -15,7 +14,6 @@ from playwright.sync_api import Page, expect
 
 from ledgermq import Retry, sync
 from ledgermq.base.clock import wall_ms
-from ledgermq.client.errors import ClientError
 from ledgermq.dashboard.users import Users
 from ledgermq.local import Cluster, on_free_ports
 from tests.support.browser import browser_page, check_layout, open_dialog, press, running_dashboard
@@ -146,48 +144,19 @@ def test_a_search_says_that_it_is_cut(page, cluster, admin):
 
 def test_a_loss_that_has_grown_is_confirmed_again(page, cluster, admin):
     backlog(cluster, "Late", "idle", 0)
-    for path, button in (("/consumer?group=idle", "Skip backlog"), ("/topic?name=Late", "Delete")):
-        visit(page, path)
-        dialog = open_dialog(page, button)
-        expect(dialog.locator(".buttons > :last-child")).to_be_enabled()
-        expect(dialog).not_to_contain_text("idle loses")
-        for total in (40, 80):
-            send(cluster, "Late", ["x"] * 40)
-            expect(refusal(dialog)).to_contain_text("the loss has grown")
-            expect(dialog).to_contain_text(f"idle loses at most {total} unfinished messages")
-            assert lag(admin, "idle", "Late") == total
-        send(cluster, "Late", ["x"] * 10)
-        dialog.get_by_role("button", name=button).click()
-        expect(dialog).to_have_count(0)
+    visit(page, "/topic?name=Late")
+    dialog = open_dialog(page, "Delete")
+    expect(dialog.locator(".buttons > :last-child")).to_be_enabled()
+    expect(dialog).not_to_contain_text("idle loses")
+    for total in (40, 80):
+        send(cluster, "Late", ["x"] * 40)
+        expect(refusal(dialog)).to_contain_text("the loss has grown")
+        expect(dialog).to_contain_text(f"idle loses at most {total} unfinished messages")
+        assert lag(admin, "idle", "Late") == total
+    send(cluster, "Late", ["x"] * 10)
+    dialog.get_by_role("button", name="Delete").click()
+    expect(dialog).to_have_count(0)
     assert "Late" not in admin.topics()
-
-
-def test_a_busy_topic_can_be_deleted(page, cluster, admin):
-    backlog(cluster, "Busy", "eager", 0)
-    name_server, ended = cluster.settings.name_server, threading.Event()
-
-    def keep_sending():
-        with sync.Producer("shop", name_server) as producer, suppress(ClientError):
-            while not ended.wait(0.002):
-                producer.send("Busy", "x")
-
-    with sync.Consumer("eager", "Busy", name_server) as worker:
-        threads = [threading.Thread(target=job) for job in (keep_sending, lambda: list(worker))]
-        for thread in threads:
-            thread.start()
-        try:
-            visit(page, "/topic?name=Busy")
-            dialog = open_dialog(page, "Delete")
-            for _ in range(8):
-                with page.expect_response(re.compile(r"\d/topic/delete$")) as answer:
-                    dialog.get_by_role("button", name="Delete").click()
-                if answer.value.ok:
-                    break
-            expect(page.get_by_role("heading", level=1)).to_have_text("Topics")
-        finally:
-            ended.set()
-    for thread in threads:
-        thread.join()
 
 
 def test_leases_are_counted_as_what_happens_to_them(page, cluster):

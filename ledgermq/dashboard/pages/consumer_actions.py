@@ -1,18 +1,28 @@
 """What users may do with a consumer group: move it, change its settings, delete it."""
 
+from contextlib import suppress
+
+import msgspec
 from msgspec.structs import replace
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin import previews
 from ledgermq.client.admin.connections import connected_consumers, is_orderly
-from ledgermq.client.admin.groups import group_config, group_settings, progress, put_group
+from ledgermq.client.admin.groups import (
+    group_config,
+    group_settings,
+    progress,
+    put_group,
+    reset_up_to,
+)
 from ledgermq.client.admin.session import in_turn
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.acting import counted, require_all_groups, require_group
+from ledgermq.dashboard.acting import counted, require_all_groups, require_group, require_topic
 from ledgermq.dashboard.formats import in_zone, zone_name
 from ledgermq.dashboard.routes import Ask, Done, Preview, action, preview
 from ledgermq.dashboard.view import Field, Form, hidden
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.stats import MessageQueue
 
 from .messages import time_of
 
@@ -58,9 +68,26 @@ def _reset_time(ask: Ask) -> int | None:
 
 @preview("/consumer/reset", "/consumer/skip")
 async def preview_reset(ask: Ask) -> Preview:
-    """Count what the group would skip or repeat."""
-    group, topic = ask.value("group"), ask.value("topic")
-    return await counted(ask, previews.of_reset(ask.session, group, topic, _reset_time(ask)))
+    """Count what the group would skip or repeat; a confirmation keeps the counted positions."""
+    group, topic, at_ms = ask.value("group"), ask.value("topic"), _reset_time(ask)
+    await require_group(ask, group)
+    await require_topic(ask, topic)
+    offsets, shown = await previews.reset_targets(ask.session, group, topic, at_ms), _counted(ask)
+    # Otherwise the topic has been created again, or has lost queues.
+    if shown and all(offset <= offsets.get(queue, -1) for queue, offset in shown.items()):
+        offsets = shown
+    effects = previews.of_move(ask.session, group, topic, offsets, repeats=at_ms is not None)
+    rows = sorted((queue.broker_name, queue.queue_id, at) for queue, at in offsets.items())
+    return (await counted(ask, effects))._replace(basis=msgspec.json.encode(rows).decode())
+
+
+def _counted(ask: Ask) -> dict[MessageQueue, int]:
+    """Return the offsets up to which the dialog has counted."""
+    with suppress(msgspec.DecodeError):
+        rows = msgspec.json.decode(ask.shown.basis, type=list[tuple[str, int, int]])
+        topic = ask.value("topic")
+        return {MessageQueue(topic=topic, broker_name=b, queue_id=n): at for b, n, at in rows}
+    return {}
 
 
 @action("/consumer/reset", "/consumer/skip")
@@ -68,8 +95,9 @@ async def reset(ask: Ask) -> Done:
     """Let a group continue at a time, or skip what it has not consumed."""
     group, topic, at_ms = ask.value("group"), ask.value("topic"), _reset_time(ask)
     await require_all_groups(ask, [topic])
-    moved = await ask.admin.reset(group, topic, "latest" if at_ms is None else at_ms)
-    return Done(ask.t("moved", count=len(moved)))
+    if not (offsets := _counted(ask)):
+        raise AdminError(ask.t("not_counted"), ask.t("not_counted_next"))
+    return Done(ask.t("moved", count=await reset_up_to(ask.session, group, topic, at_ms, offsets)))
 
 
 @preview("/consumer/change")
@@ -115,7 +143,10 @@ async def change(ask: Ask) -> Done:
 @preview("/consumer/delete")
 async def preview_deletion(ask: Ask) -> Preview:
     """Count the backlog and the members."""
-    return await counted(ask, previews.of_group_deletion(ask.session, ask.value("group")))
+    group = ask.value("group")
+    if not (await progress(ask.session, group)).offset_table:  # they may outlast the settings
+        await require_group(ask, group)
+    return await counted(ask, previews.of_group_deletion(ask.session, group))
 
 
 @action("/consumer/delete")

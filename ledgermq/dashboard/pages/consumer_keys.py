@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from urllib.parse import quote, unquote
 
 from ledgermq.client.admin.stuck_keys import StuckKey
+from ledgermq.dashboard.acting import require_group
 from ledgermq.dashboard.formats import duration
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Card, Column, Form, Link, Table, hidden, url
@@ -40,5 +41,6 @@ def _row(ask: Ask, group: str, stuck: StuckKey) -> list[object]:
 async def skip_key(ask: Ask) -> Done:
     """Dead-letter the message that the page has shown, unless its key has moved on."""
     group, topic, key = ask.value("group"), ask.value("topic"), unquote(ask.value("key"))
+    await require_group(ask, group)
     message_id = await ask.admin.skip_key(group, topic, key, offset=ask.number("offset", 0))
     return Done(ask.t("key_skipped", name=message_id))

@@ -13,7 +13,7 @@ from ledgermq.client.admin.session import TopicMissingError
 from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.admin.topics import topic_offsets
 from ledgermq.client.errors import AdminError, ClientError
-from ledgermq.dashboard.acting import require_group
+from ledgermq.dashboard.acting import require_group, require_topic
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import Ask, Done, action, page
 from ledgermq.dashboard.view import (
@@ -132,6 +132,7 @@ async def deliver(ask: Ask) -> Done:
     """Redeliver the dead letters that are not redelivered yet."""
     group = ask.value("group")
     await require_group(ask, group)
+    await require_topic(ask, DLQ_PREFIX + group)
     count = await ask.admin.replay_dead_letters(group)
     return Done(ask.t("delivered", count=f"{count:,}") if count else ask.t("delivered_before"))
 

@@ -30,13 +30,13 @@ function open(dialog) {
   preview(form, 0);
 }
 
-// The greatest losses that a dialog has shown. The server counts again, and compares.
+// The greatest losses that a dialog has shown, and their basis. The server counts again, and compares.
 const shownLosses = new WeakMap();
 
-function showPreview(form, { texts, losses = {} }) {
-  const shown = shownLosses.get(form) ?? {};
-  for (const [kind, count] of Object.entries(losses)) shown[kind] = Math.max(shown[kind] ?? 0, count);
-  shownLosses.set(form, shown);
+function showPreview(form, { texts, losses = {}, basis = "" }) {
+  const shown = shownLosses.get(form)?.shown ?? {};
+  for (const [key, count] of Object.entries(losses)) shown[key] = Math.max(shown[key] ?? 0, count);
+  shownLosses.set(form, { shown, basis });
   form.querySelector(".preview").replaceChildren(...texts.map((text) => element("li", text)));
 }
 
@@ -47,7 +47,9 @@ function valuesOf(form) {
     const isSame = field.options ? field.selectedOptions[0]?.defaultSelected : field.value === field.defaultValue;
     if (isSame) values.delete(field.name);
   }
-  if (shownLosses.has(form)) values.set("shown", JSON.stringify(shownLosses.get(form)));
+  const { shown, basis } = shownLosses.get(form) ?? {};
+  if (shown) values.set("shown", JSON.stringify(shown));
+  if (basis) values.set("basis", basis);
   return values;
 }
 

@@ -82,6 +82,8 @@ class InvokeResetOffsetRequest(Header):
         queue_id: -1 means all queues.
         offset: queue offset to set; -1 means that the timestamp determines it.
         lmq_discard: ledgermq; also end the topic's popped messages, and its retries in their delay.
+        lmq_skip_to: ledgermq; without `is_force`, the offsets up to which the group may still skip,
+            in the order of the queue ids, joined by ",".
     """
 
     topic: str
@@ -91,6 +93,7 @@ class InvokeResetOffsetRequest(Header):
     queue_id: Int32 = -1
     offset: Int64 = -1
     lmq_discard: bool | None = None
+    lmq_skip_to: str | None = None
 
 
 class CloneOffsetsRequest(Header):

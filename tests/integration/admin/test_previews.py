@@ -4,7 +4,9 @@ import pytest
 
 from ledgermq import Admin, Producer
 from ledgermq.base.clock import wall_ms
+from ledgermq.broker.requests.consumers import reset_offsets
 from ledgermq.client.admin import previews
+from ledgermq.client.admin.groups import reset_up_to
 from ledgermq.client.admin.session import Session
 from ledgermq.dashboard.watch import Watch
 from tests.support import until
@@ -86,7 +88,29 @@ async def test_a_shorter_retention_counts_the_unread_messages_that_expire(effect
     update = f"updateTopic -c {CLUSTER} -t T -a +reserve.time="
 
     assert await effects(f"{update}2") == []
-    assert await effects(f"{update}1") == [LOSES.format("late", 6, "T")]
+    assert await effects(f"{update}1") == [
+        "this removes 6 stored messages of T, read or not",
+        LOSES.format("late", 6, "T"),
+    ]
+
+
+@pytest.mark.parametrize("knows_limits", [True, False])
+async def test_a_skip_ends_at_the_counted_offsets(effects, name_server, monkeypatch, knows_limits):
+    if not knows_limits:  # like 0.10.0
+        monkeypatch.setattr(reset_offsets, "_skip_limits", lambda *_: [])
+    async with (
+        Session([name_server]) as session,
+        Admin(name_server) as admin,
+        Producer("shop", name_server) as producer,
+    ):
+        counted = await previews.reset_targets(session, "late", "T", None)
+        for number in range(4):
+            await producer.send("T", str(number))
+        assert await reset_up_to(session, "late", "T", None, counted) == 2
+        assert [queue.lag for queue in await admin.lag("late", "T")] == [2, 2]
+        await admin.reset("late", "T", "latest")
+        await reset_up_to(session, "late", "T", None, counted)
+        assert [queue.lag for queue in await admin.lag("late", "T")] == [0, 0], "it never goes back"
 
 
 async def test_changes_name_a_dead_broker_group(effects, groups, name_server_app):

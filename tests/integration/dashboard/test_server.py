@@ -386,6 +386,20 @@ async def test_login(where: str, browser: aiohttp.ClientSession, tmp_path: Path)
         assert "password" in await text_of(browser, dashboard.url)
 
 
+async def test_a_login_leads_only_to_pages_of_the_dashboard(
+    browser: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    users, [port] = Users(tmp_path / "users.properties"), free_ports(1)
+    users.add("anna", "correct horse", "view")
+    async with Dashboard(Settings(f"127.0.0.1:{port}", port=0, users=users)) as dashboard:
+        [token] = re.findall(TOKEN, await text_of(browser, dashboard.url))
+        form = {"name": "anna", "password": "correct horse", "token": token}
+        for wanted, page in (("/topic?name=%25DLQ%25a", None), ("//127.0.0.1/topics", "/")):
+            login = f"{dashboard.url}/login?next={quote(wanted)}"
+            async with browser.post(login, data=form, allow_redirects=False) as answer:
+                assert answer.headers["Location"] == (page or wanted)
+
+
 async def test_a_copy_of_a_transactional_message_is_delivered(
     where: str, browser: aiohttp.ClientSession
 ) -> None:
