@@ -22,7 +22,9 @@ from ledgermq.broker.retention.cleaning.cleaner import (
 )
 from ledgermq.broker.retention.parcels.history import Parcels
 from ledgermq.broker.retention.room.gauge import DiskGauge
+from ledgermq.broker.retention.room.holds import Scope
 from ledgermq.broker.retention.room.neighbours import Neighbour
+from ledgermq.broker.retention.room.policy import Measurements
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.stats import BrokerStats
@@ -206,6 +208,10 @@ class Engine(ABC):
     def deleted_topics(self) -> dict[str, int]:
         """Topics that slaves must delete: name -> end of the log at the deletion."""
         return {}
+
+    @abstractmethod
+    def retention_outlook(self) -> tuple[Measurements, Scope]:
+        """See `Cleaner.outlook`."""
 
     @abstractmethod
     def remove_expired(self) -> None:

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.tasks import gather
-from ledgermq.client.errors import ClientError
+from ledgermq.client.errors import AdminError, ClientError
+from ledgermq.remoting.bodies.health import EVERY_GROUP
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.bodies.stats import MessageQueue, OffsetWrapper, TopicStatsTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -24,6 +25,7 @@ from ledgermq.remoting.names import DLQ_PREFIX, HOLD_UNREAD, RETRY_PREFIX, is_br
 
 from .connections import connected_consumers
 from .groups import group_names, groups_of, progress, progress_at, stored_offsets
+from .holders import holders
 from .session import Session, TopicMissingError, present_leaders
 from .topics import offset_at, topic_offsets
 
@@ -44,6 +46,8 @@ class Kind(StrEnum):
     HIDES = "hides"
     EXPIRES = "expires"
     GIVES_UP = "gives_up"
+    RELEASES = "releases"
+    UNCLAIMS = "unclaims"
     UNREACHABLE = "unreachable"
     UNKNOWN = "unknown"
     MORE = "more"
@@ -61,6 +65,9 @@ _SENTENCES: Final = {
     Kind.EXPIRES: "this removes {count} stored message{s} of {topic}, read or not",
     Kind.GIVES_UP: "retention may now remove the unread messages of {topic} like read ones, without"
     " a report",
+    Kind.RELEASES: "retention may then remove {count} message{s} of {topic} that {name} has not"
+    " committed",
+    Kind.UNCLAIMS: "retention may then remove {count} unread message{s} of {topic}",
     Kind.UNREACHABLE: "the broker group {name} cannot be reached, so it does not get the change",
     Kind.UNKNOWN: "what this change does to unread messages is not known: {name}",
     Kind.MORE: "the list lacks {count} further effect{s}",
@@ -190,6 +197,21 @@ async def of_marking(session: Session, topic: str) -> Effects:
     """A topic stops waiting for its first consumer group."""
     for effect in await _unreachable(session, [topic]):
         yield effect
+
+
+async def of_release(
+    session: Session, group: str = EVERY_GROUP, topic: str | None = None, *, of_groups: bool = True
+) -> Effects:
+    """The holds of a consumer group, or those on a topic, end; `of_groups`: the groups' too."""
+    found = await holders(session, group, topic)
+    for row in found.rows:
+        if not row.group:
+            yield Effect(Kind.UNCLAIMS, "", row.topic, row.messages)
+        elif of_groups and not (row.is_kept and topic is None):
+            yield Effect(Kind.RELEASES, row.group, row.topic, row.messages)
+    yield Effect(Kind.MORE, number=found.omitted)
+    if found.gaps:
+        raise AdminError(found.problem, "Try again")
 
 
 def _retries(group: str, topic: str, queues: _Queues) -> Effect:

@@ -229,7 +229,9 @@ def holders_text(unread: Unread, topic: str, cluster: str) -> str:
     (most, hold, first), *rest = sorted(holders, key=lambda one: (-one[0], -one[1].strength))
     # A group that keeps up needs no command.
     named = {first: hold} | {g: h for n, h, g in rest if n > most / 4 or g in unread.helpers}
-    ways = {g: h.ways_out[g] if g else _unclaimed(topic, cluster) for g, h in named.items()}
+    ways = {
+        g: h.ways_out[g] if g else way_out_of_unclaimed(topic, cluster) for g, h in named.items()
+    }
     if ways[first].commits:
         ways.pop("", None)
     held, (way, *others) = held_text(unread, hold, most), ways.values()
@@ -249,7 +251,8 @@ def advice_text(remedy: str, commands: Sequence[str]) -> str:
     return f"{remedy}, enlarge the disk, or give these messages up: {typed}"
 
 
-def _unclaimed(topic: str, cluster: str) -> WayOut:
+def way_out_of_unclaimed(topic: str, cluster: str) -> WayOut:
+    """Return how an operator ends a hold that no consumer group has."""
     if topic.startswith(DLQ_PREFIX):
         command = ["updateTopic", "-c", cluster, "-t", topic, "-a", f"+{HOLD_UNREAD}=false"]
         reason = f"are dead letters of consumer group {topic.removeprefix(DLQ_PREFIX)}"

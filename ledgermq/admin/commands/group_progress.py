@@ -15,8 +15,11 @@ from ledgermq.admin.output import Cell, Columns
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.connections import connected_consumers, consumers_of, running_info
 from ledgermq.client.admin.groups import groups_in_use, progress
+from ledgermq.client.admin.holders import Holders, holders, kind_of
 from ledgermq.client.admin.session import Session
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
+from ledgermq.remoting.bodies.health import EVERY_GROUP
 from ledgermq.remoting.bodies.stats import ConsumeStats, MessageQueue
 from ledgermq.remoting.client_versions import version_text
 
@@ -40,6 +43,20 @@ _GROUPS = Columns(
         "#Diff Total": "diffTotal",
     },
 )
+_HOLDERS = Columns(
+    "%-12s  %-32s  %-40s  %12s  %14s  %16s  %s",
+    {
+        "#Holder": "holder",
+        "#Group": "group",
+        "#Topic": "topic",
+        "#Messages": "messages",
+        "#Held Bytes": "heldBytes",
+        "#Bytes To Refusal": "bytesToRefusal",
+        "#Release": "release",
+    },
+)
+# A leader measures for 2 s in each request.
+_HOLDER_ATTEMPTS = 30
 _CLIENTS = Columns(
     "%-10s %-40s %-20s %s",
     {
@@ -73,19 +90,35 @@ _RATES = Columns(
         mqadmin consumerProgress -n 127.0.0.1:9876
         mqadmin consumerProgress -n 127.0.0.1:9876 -g stock
         mqadmin consumerProgress -n 127.0.0.1:9876 -g stock -s true --watch 2   with clients
+        mqadmin consumerProgress -n 127.0.0.1:9876 --holders   who holds the disk
     """,
 )
 @click.option("-g", "--groupName", "group", help="Consumer group; without it, all groups.")
-@click.option("-t", "--topicName", "topic", help="Only this topic; with -g.")
+@click.option("-t", "--topicName", "topic", help="Only this topic; with -g or --holders.")
 @ROUTE_CLUSTER
 @click.option(
     "-s", "--showClientIP", "with_client", type=bool, default=False, help="true: who has a queue."
 )
+@click.option(
+    "--holders",
+    "lists_holders",
+    is_flag=True,
+    help="List the consumer groups, dead letters and unread topics by their held bytes.",
+)
 async def consumer_progress(
-    common: CommonOptions, group: str | None, topic: str | None, with_client: bool
+    common: CommonOptions,
+    group: str | None,
+    topic: str | None,
+    with_client: bool,
+    lists_holders: bool,
 ) -> None:
     """Ask the leaders for the group's offsets and, with -s, its consumers."""
     async with common.session() as session:
+        if lists_holders:
+            chosen = (group or EVERY_GROUP).strip(), topic and topic.strip()
+            found = await holders(session, *chosen, attempts=_HOLDER_ATTEMPTS)
+            _show_holders(found, as_json=common.as_json)
+            return
         if group is None:
             rows = [await _group_row(session, name) for name in await groups_in_use(session)]
             output.show(_GROUPS.table(rows), as_json=common.as_json)
@@ -114,6 +147,28 @@ async def consumer_progress(
     if not common.as_json:
         output.print_line("", f"Consume TPS: {stats.consume_tps:.2f}")
         output.print_line(f"Diff Total: {_behind(stats)}")
+
+
+def _show_holders(found: Holders, *, as_json: bool) -> None:
+    rows = [
+        (
+            kind_of(row).value,
+            row.group or Cell("-", None),
+            *(row.topic, row.messages, row.size),
+            {-1: Cell("-", None), 0: Cell("refused", 0)}.get(row.headroom, row.headroom),
+            f"mqadmin {row.command}",
+        )
+        for row in found.rows
+    ]
+    if rows or not found.gaps:
+        output.show(_HOLDERS.table(rows), as_json=as_json)
+    if found.omitted:
+        output.warn(f"holders that are smaller, or that this user may not see: {found.omitted}")
+    if found.gaps:
+        raise AdminError(
+            f"the list of holders is not complete: {found.problem}",
+            "Start or upgrade these brokers, or try again. mqadmin doctor names large holders",
+        )
 
 
 def _behind(stats: ConsumeStats) -> int:

@@ -1,4 +1,4 @@
-"""The list of consumer groups."""
+"""The list of consumer groups, and below it the holders of the disk."""
 
 from ledgermq.base.tasks import gather
 from ledgermq.client.admin.connections import connected_consumers
@@ -11,13 +11,16 @@ from ledgermq.dashboard.view import Card, Column, Empty, Link, Page, Table, url
 from ledgermq.remoting.bodies.health import GroupReport, State
 
 from .consumer_health import cause_badges, lag_time, state_badge, troubled_groups
+from .holders import holders_card
 
 
 @page("/consumers", every_s=3.0)
 async def consumers(ask: Ask) -> Page:
     """Show each group with its members, its lag and its state; those with a problem first."""
     t = ask.t
-    names, (reports, _) = await gather(groups_in_use(ask.session), leader_reports(ask.session))
+    names, (reports, _), holders = await gather(
+        groups_in_use(ask.session), leader_reports(ask.session), holders_card(ask)
+    )
     troubled = set(troubled_groups(reports))
     found = ask.matching(sorted({*names, *reports}, key=lambda name: (name not in troubled, name)))
     shown, pager = ask.page_of("/consumers", found)
@@ -37,7 +40,7 @@ async def consumers(ask: Ask) -> Page:
     else:
         empty = Empty(t("no_consumers"), t("no_consumers_next"))
     table = Card(t("consumers"), [Table(columns, rows, empty), pager])
-    return Page(t("consumers"), [ask.search(t("search_groups")), table])
+    return Page(t("consumers"), [ask.search(t("search_holders")), table, holders])
 
 
 async def _row(ask: Ask, group: str, report: GroupReport | None) -> list[object]:

@@ -129,10 +129,45 @@ class GroupReport(Body):
     absent_topics: list[str] = []
 
 
+class Holder(Body):
+    """The messages of one topic that are held for one reason.
+
+    Attributes:
+        group: the consumer group; "" for dead letters, and for a topic that nobody has read.
+        size: the bytes of one copy. Several holders may have the same messages.
+        headroom: the bytes that the topic may still get before its sends are refused; 0: they are
+            refused; -1: its unread messages cause no refusal.
+        is_kept: the topic's `keep.unread.for` names the group.
+        command: the arguments of the narrowest command of `mqadmin` that releases the messages.
+    """
+
+    group: str = ""
+    topic: str = ""
+    messages: int = 0
+    size: int = 0
+    headroom: int = -1
+    is_kept: bool = False
+    command: str = ""
+
+
+class HolderList(Body):
+    """The holders at one leader, the largest first.
+
+    Attributes:
+        omitted: the number of further ones, which are smaller, or which the user may not see.
+        is_measuring: the list is empty for now; the next request continues the measurement.
+    """
+
+    rows: list[Holder] = []
+    omitted: int = 0
+    is_measuring: bool = False
+
+
 class GroupReports(Body):
-    """Response to 77030, by consumer group; `held_bytes` is None unless it was measured."""
+    """Response to 77030, by consumer group; the other fields are None unless they are asked for."""
 
     always_plain: ClassVar[bool] = True
 
     groups: dict[str, GroupReport] = {}
     held_bytes: int | None = None
+    holders: HolderList | None = None

@@ -102,10 +102,14 @@ class GroupReportsRequest(Header):
 
     Attributes:
         measures: the response also has the `held_bytes` of the one named group.
+        lists_holders: the response has `holders` instead of the reports.
+        topic: only the holders of this topic, and of the retries of its pops.
     """
 
     group: str
     measures: bool | None = None
+    lists_holders: bool | None = None
+    topic: str | None = None
 
 
 class PutGroupRequest(Header):

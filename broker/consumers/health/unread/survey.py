@@ -34,10 +34,12 @@ from ledgermq.broker.retention.room.holds import (
     advice_text,
     held_bytes,
     held_text,
+    way_out_of_unclaimed,
 )
+from ledgermq.broker.retention.room.policy import Measurements
 from ledgermq.broker.state.offset_keys import GroupQueue
 from ledgermq.process.metrics import Sample
-from ledgermq.remoting.bodies.health import Cause
+from ledgermq.remoting.bodies.health import Cause, Holder
 
 from .holders import Holders, Part
 from .queue_sizes import QueueSizes
@@ -45,7 +47,7 @@ from .waiting import survey_waiting
 
 _QUEUES_AT_ONCE: Final = 16
 # A request measures for so long, and the next one continues there if it comes soon enough.
-_MEASURE_S, _MEASURED_KEPT_MS = 1.0, 60_000
+_MEASURE_S, _LIST_S, _MEASURED_KEPT_MS = 1.0, 2.0, 60_000
 # A copy and its note are larger than the original, so only few of them fit into the working room.
 _FILE_BYTES_PER_OVERDUE: Final = 4096
 # The offset from which messages outlast their files, where that does not depend on their age.
@@ -97,6 +99,20 @@ class HoldSurvey:
         if not self._config.is_slave:
             await self._popped.ready()
         interruptions = self._popped.interruptions
+        by_queue = await self._all_parts()
+        # A slave keeps only what its master has.
+        unkept_pos = max(scope.unkept_pos, self._engine.node.masters_begin_pos)
+        unread = await self._add_up(by_queue, scope._replace(unkept_pos=unkept_pos), self._sizes)
+        unread = await self._with_unheld_pops(unread)
+        overdue = await self._overdue(unread, by_queue)
+        queues = () if self._config.is_slave else await waiting_queues()
+        room = scope.room - sum(unread.sizes.values())
+        waiting = await survey_waiting(self._config, self._engine, self._sizes, queues, room)
+        if self._popped.interruptions != interruptions:
+            raise not_leader()
+        return unread._replace(waiting=waiting, overdue=overdue)
+
+    async def _all_parts(self) -> dict[QueueKey, list[Part]]:
         await self._backlogs.prepare()
         await self._engine.parcels.catalog.scan()
         by_queue = defaultdict[QueueKey, list[Part]](list)
@@ -107,17 +123,7 @@ class HoldSurvey:
                     by_queue[part.key].append(part)
         for part in await self._holders.unclaimed():
             by_queue[part.key].append(part)
-        # A slave keeps only what its master has.
-        unkept_pos = max(scope.unkept_pos, self._engine.node.masters_begin_pos)
-        unread = await self._add_up(by_queue, scope._replace(unkept_pos=unkept_pos))
-        unread = await self._with_unheld_pops(unread)
-        overdue = await self._overdue(unread, by_queue)
-        queues = () if self._config.is_slave else await waiting_queues()
-        room = scope.room - sum(unread.sizes.values())
-        waiting = await survey_waiting(self._config, self._engine, self._sizes, queues, room)
-        if self._popped.interruptions != interruptions:
-            raise not_leader()
-        return unread._replace(waiting=waiting, overdue=overdue)
+        return by_queue
 
     async def _with_unheld_pops(self, unread: Unread) -> Unread:
         """Add `Unread.unheld_bytes`, by the mean size of a queue's messages, and `unheld`."""
@@ -150,7 +156,9 @@ class HoldSurvey:
                 found[key], most = stop, most - (stop - first)
         return found
 
-    async def _add_up(self, by_queue: dict[QueueKey, list[Part]], scope: Scope) -> Unread:
+    async def _add_up(
+        self, by_queue: dict[QueueKey, list[Part]], scope: Scope, known: QueueSizes
+    ) -> Unread:
         spans = defaultdict[tuple[str, Strength], list[tuple[_Span, _Span]]](list)
         lags = defaultdict[tuple[str, Strength], Counter[str]](Counter)
         ways_out = defaultdict[tuple[str, Strength], dict[str, WayOut]](dict)
@@ -165,13 +173,13 @@ class HoldSurvey:
                 if way_out:
                     lags[topic, strength][group] += end - first
                     ways_out[topic, strength][group] = way_out
-            young, longest = await self._first_young(key, scope), _Span()
+            young, longest = await self._first_young(key, scope, known), _Span()
             # Holders with equal offsets must get equal numbers, although sends go on meanwhile.
             measured: dict[int, _Span] = {}
             for strength, first in lowest.items():
                 start = max(first, _FIRM_FROM.get(strength, young))
                 for offset in {first, start} - measured.keys():
-                    measured[offset] = await self._span(key, offset, scope, self._sizes)
+                    measured[offset] = await self._span(key, offset, scope, known)
                 whole, firm = measured[first], measured[start]
                 if whole.number:
                     spans[topic, strength].append((whole, firm))
@@ -179,7 +187,7 @@ class HoldSurvey:
                     firsts[key] = min(start, firsts.get(key, start))
                     longest = firm if firm.size > longest.size else longest
                 if firm.pos < scope.oldest_pos:
-                    following = await self._first_behind(key, scope.oldest_pos)
+                    following = await self._first_behind(key, scope.oldest_pos, known)
                     helpers.update(part.group for part in parts if part.first < following)
             sizes[topic] += longest.size
             growth += longest.growth
@@ -196,19 +204,19 @@ class HoldSurvey:
         )
         return Unread(holds, +sizes, firsts, Waiting(), scope.unkept_pos, helpers, growth=growth)
 
-    async def _first_young(self, key: QueueKey, scope: Scope) -> int:
+    async def _first_young(self, key: QueueKey, scope: Scope, sizes: QueueSizes) -> int:
         parcels = self._engine.parcels
         has_pieces = parcels.catalog.pieces(key)
         if has_pieces and (first := await parcels.first_since(key, scope.old_ms + 1)) is not None:
             return first
         if not (has_pieces or scope.young_pos):
             return 0
-        return await self._sizes.offset_from(self._reader.queue(*key), scope.young_pos)
+        return await sizes.offset_from(self._reader.queue(*key), scope.young_pos)
 
-    async def _first_behind(self, key: QueueKey, pos: int) -> int:
+    async def _first_behind(self, key: QueueKey, pos: int, sizes: QueueSizes) -> int:
         """Return the offset after the last message of a queue that is stored before a position."""
         queue = self._reader.queue(*key)
-        if (offset := await self._sizes.offset_from(queue, pos)) > queue.min_offset:
+        if (offset := await sizes.offset_from(queue, pos)) > queue.min_offset:
             return offset
         return max((p.stop for p in self._engine.parcels.carried(key) if p.pos < pos), default=0)
 
@@ -232,11 +240,47 @@ class HoldSurvey:
 
     # --- reports ------------------------------------------------------------------------------
 
-    async def bytes_of(self, group: str) -> int | None:
-        """Return the size of the local messages that a group holds; None if it is not known yet."""
+    def _sizes_for_request(self) -> QueueSizes:
         if mono_ms() - self._asked_ms > _MEASURED_KEPT_MS:
             self._asked_ms = mono_ms()
             self._asked_sizes.begin_survey()
+        return self._asked_sizes
+
+    async def list_holders(
+        self, waiting_queues: WaitingQueues
+    ) -> tuple[list[Holder], Measurements]:
+        """Return all holders without their headroom, and the measurements that give it.
+
+        Raises:
+            PeerError: see `run`.
+            TimeoutError: the next call continues the measurement.
+        """
+        await self._popped.ready()
+        (m, scope), sizes = self._engine.retention_outlook(), self._sizes_for_request()
+        by_queue, queues = await self._all_parts(), await waiting_queues()
+        found, cluster = dict[tuple[str, str], Holder](), self._config.broker_cluster_name
+        async with asyncio.timeout(_LIST_S):
+            unread = await self._add_up(by_queue, scope, sizes)
+            room = scope.room - sum(unread.sizes.values())
+            waiting = await survey_waiting(self._config, self._engine, sizes, queues, room)
+        for key, parts in by_queue.items():
+            topic, spans = key[0], dict[int, _Span]()
+            # The first part of a group includes its second one.
+            for _, first, strength, group, way_out in {p.group: p for p in parts[::-1]}.values():
+                span = spans[first] = spans.get(first) or await self._span(key, first, scope, sizes)
+                if (group, topic) not in found:
+                    command = (way_out or way_out_of_unclaimed(topic, cluster)).command
+                    found[group, topic] = Holder(group=group, topic=topic, command=command)
+                row = found[group, topic]
+                row.messages, row.size = row.messages + span.number, row.size + span.size
+                row.is_kept = strength is Strength.KEPT
+                await budget.pause()
+        rows = [row for row in found.values() if row.messages]
+        return rows, m._replace(unread=unread._replace(waiting=waiting))
+
+    async def bytes_of(self, group: str) -> int | None:
+        """Return the size of the local messages that a group holds; None if it is not known yet."""
+        sizes = self._sizes_for_request()
         with suppress(TimeoutError, PeerError):
             await self._backlogs.prepare()
             await self._engine.parcels.catalog.scan()
@@ -246,7 +290,7 @@ class HoldSurvey:
                     firsts.setdefault(part.key, part.first)
             async with asyncio.timeout(_MEASURE_S):
                 for key, first in firsts.items():
-                    total += (await self._span(key, first, Scope(), self._asked_sizes)).size
+                    total += (await self._span(key, first, Scope(), sizes)).size
                     await budget.pause()
             return total
         return None

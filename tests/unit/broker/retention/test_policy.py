@@ -26,6 +26,7 @@ from ledgermq.broker.retention.room.policy import (
     LogFile,
     Measurements,
     decide,
+    headrooms,
     survey_scope,
     wants_survey,
 )
@@ -388,3 +389,25 @@ def test_space_that_only_a_minority_has_not_freed_does_not_enlarge_the_room() ->
     m = measured([1] * 19)._replace(disks=[disk(19, 19), crowded, disk(19, 19)], quorum=2)
     action = decide(CONFIG, m)
     assert (action.room, action.files) == (17 * GIB, 2)
+
+
+@pytest.mark.parametrize("others_gib", [0, 5, 40, 60])
+@pytest.mark.parametrize("gib", [0.01, 10])
+def test_a_topic_is_refused_after_its_headroom(gib: float, others_gib: float) -> None:
+    def with_orders(size_gib: float) -> Measurements:
+        return measured([1] * 75, hold(1, gib=size_gib), hold(2, "Other", gib=others_gib))
+
+    [size] = headrooms(CONFIG, with_orders(gib), ["Orders"])
+    assert "Orders" not in decide(CONFIG, with_orders(gib + size / GIB - 0.005)).closed
+    assert "Orders" in decide(CONFIG, with_orders(gib + size / GIB + 0.005)).closed
+
+
+def test_without_carrying_the_headroom_is_the_growth_of_the_log() -> None:
+    def with_files(count: int) -> Measurements:
+        holds = hold(0.5), hold(0.5, "Unread", Strength.UNCLAIMED)
+        return measured([1] * count, *holds)._replace(may_carry=False)
+
+    size, never = headrooms(CONFIG, with_files(10), ["Orders", "Unread"])
+    assert never == -1
+    assert decide(CONFIG, with_files(10 + size // GIB - 1)).closed == set()
+    assert decide(CONFIG, with_files(10 + size // GIB + 1)).closed == {"Orders"}
