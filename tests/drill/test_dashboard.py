@@ -235,7 +235,7 @@ def test_a_stuck_key_is_skipped_by_clicks(page: Page, cluster: Cluster, tmp_path
             running = threading.Thread(target=consumer.run, args=(handle,))
             running.start()
             page.get_by_role("link", name="Consumers").click()
-            page.get_by_role("link", name="ledger", exact=True).click()
+            page.get_by_role("link", name="ledger", exact=True).first.click()
             rows = page.get_by_role("row").filter(has_text=f"ValueError: {MARKUP}")
             expect(rows).to_have_count(2)
             page.screenshot(path=tmp_path / "stuck-keys.png")
@@ -255,7 +255,7 @@ def test_a_stuck_key_is_skipped_by_clicks(page: Page, cluster: Cluster, tmp_path
 def test_consumer_groups_by_clicks(page: Page) -> None:
     toast = page.locator("#toasts p").last
     page.get_by_role("link", name="Consumers").click()
-    page.get_by_role("link", name="stock").click()
+    page.get_by_role("link", name="stock").first.click()
     for button in ("Skip backlog", "Reset offset"):
         press(page, button)
         expect(toast).to_contain_text("The offset has moved in")

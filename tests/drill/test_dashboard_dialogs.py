@@ -181,6 +181,7 @@ def test_the_removal_of_closed_queues_does_what_its_dialog_says(page, cluster, a
     admin.reset("late", "Narrow", "earliest")
     dialog = counted(page, "Remove closed queues")
     dialog.get_by_label("If they still store messages").select_option("hide")
+    expect(dialog.locator(".buttons > :last-child")).to_be_enabled()
     expect(dialog).to_contain_text("No queue is removed, because late has not read 5 messages")
     admin.reset("late", "Narrow", "latest")
     expect(refusal(dialog)).to_contain_text(GROWN)

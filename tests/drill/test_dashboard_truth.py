@@ -397,7 +397,7 @@ def test_nothing_is_changed_while_a_broker_group_is_down(tmp_path):
         for path in ("", "topics", "topic?name=Orders", "consumer?group=stock", "consumers"):
             visit(page, f"/{path}")
             check_layout(page, tmp_path / f"half-{path.partition('?')[0]}")
-        expect(page.get_by_role("row", name="stock")).to_contain_text("≥ 8")
+        expect(page.get_by_role("row", name="stock").first).to_contain_text("≥ 8")
         cluster.start()
         with sync.Admin(settings.name_server) as admin:
             assert lag(admin, "stock", "Orders") == 16
@@ -419,7 +419,7 @@ def test_a_dashboard_that_starts_during_an_outage_knows_of_it(tmp_path):
                 expect(page.locator(".notice.bad").first).to_contain_text("RaftNode01")
                 expect(RaftPage(page, cluster).figure("Brokers")).to_have_text(brokers)
                 visit(page, "/consumers")
-                expect(page.get_by_role("row", name="stock")).to_contain_text("≥ 20")
+                expect(page.get_by_role("row", name="stock").first).to_contain_text("≥ 20")
                 for path, button, fields in (
                     ("/consumer?group=stock", "Delete", {}),
                     ("/dead-letters?group=stock", "Delete all", {}),

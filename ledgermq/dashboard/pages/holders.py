@@ -12,7 +12,16 @@ from ledgermq.client.admin.session import in_turn
 from ledgermq.client.errors import AdminError, ClientError
 from ledgermq.dashboard.acting import counted, require_all_groups, require_group, require_topic
 from ledgermq.dashboard.formats import size
-from ledgermq.dashboard.routes import Ask, DoAction, Done, Preview, ShowPreview, action, preview
+from ledgermq.dashboard.routes import (
+    ROWS,
+    Ask,
+    DoAction,
+    Done,
+    Preview,
+    ShowPreview,
+    action,
+    preview,
+)
 from ledgermq.dashboard.view import (
     Badge,
     Card,
@@ -31,8 +40,6 @@ from ledgermq.remoting.names import DLQ_PREFIX, HOLD_UNREAD, RETRY_PREFIX, TOOLS
 
 from . import consumer_actions, dead_letters, topic_actions
 
-_ROWS = 20
-
 
 async def holders_card(ask: Ask) -> Card:
     """Return the largest holders whose group or topic contains what the user searches."""
@@ -42,7 +49,7 @@ async def holders_card(ask: Ask) -> Card:
     except ClientError as e:  # the consumer groups stay on the page
         return Card(t("holders"), [Empty(t("state_unknown"), e.problem)])
     chosen = ask.matching(found.rows, lambda row: f"{row.group} {row.topic}")
-    shown, more = ask.first_of(chosen, _ROWS)
+    shown, more = ask.first_of(chosen, ROWS)
     notices = [Notice(t(f"holders_{gap}", name=name)) for name, gap in found.gaps.items()]
     if found.omitted:
         notices.append(Notice(t("holders_omitted", count=f"{found.omitted:,}"), "plain"))
