@@ -16,6 +16,7 @@ from .services import BrokerService
 log = logging.getLogger(__name__)
 
 _SOURCE = "address server"
+# The time for the address server's whole response. After it, the last list stays.
 _TIMEOUT_S = 3.0
 # The pause after a failure, while the broker has no list at all.
 _RETRY_S = 1.0

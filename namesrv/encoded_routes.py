@@ -19,6 +19,7 @@ from .group_addresses import use_group_addresses
 from .route_table import RouteTable
 from .write_aliases import add_aliases
 
+# The cache's size. A route that is not cached is encoded again when it is requested.
 MAX_BYTES = 64 << 20
 
 

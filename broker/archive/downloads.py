@@ -17,8 +17,10 @@ log = logging.getLogger(__name__)
 
 # Two pieces: a consumer group that reads all queues needs one, and reads ahead into the next.
 CACHE_BYTES: Final = 32 << 20
+# The downloads that run at once; the others wait.
 MAX_RUNNING: Final = 8
 # Downloads that run or wait. Reading ahead may use a quarter of them.
+# A request that needs a further download gets SYSTEM_ERROR.
 _MAX_PENDING: Final = 256
 # Estimated memory of a cache entry besides its data.
 _ENTRY_BYTES: Final = 1024

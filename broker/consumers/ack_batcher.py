@@ -17,6 +17,7 @@ from ledgermq.remoting.headers.pop import AckMessageRequest, BatchAckHeader
 
 # Maximum number of requests in one batch, and in all batches that wait for their commit.
 _MAX_BATCH: Final = 500
+# Further requests get SYSTEM_BUSY.
 _MAX_PENDING: Final = 10_000
 # Template of the response header; the opaque is its only variable.
 _SUCCESS: Final = header_json.encode(response(ResponseCode.SUCCESS)).replace(

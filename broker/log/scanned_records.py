@@ -6,6 +6,7 @@ from typing import Final
 
 from ledgermq.broker.queues.consume_queue import Unit
 
+# Records that pops by key have read but not leased. The oldest are read again when needed.
 MAX_BYTES: Final = 8 << 20
 # The memory of an entry, without its record.
 _ENTRY_BYTES: Final = 400

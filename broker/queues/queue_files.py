@@ -12,6 +12,7 @@ from ledgermq.dledger.errors import storage_error
 from ledgermq.dledger.host import finish_in_thread
 from ledgermq.dledger.store.segments import translated_error
 
+# Beyond this number, the least recently used queue file is closed.
 _MAX_OPEN_FILES = 256
 
 

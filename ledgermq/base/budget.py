@@ -12,6 +12,7 @@ from time import perf_counter
 
 from .clock import mono_ms
 
+# The time for work in one loop iteration, plus up to a quarter. Further work waits for the next.
 _ITERATION_MS = 4
 # Long jobs get a slice of each iteration: this share of the time that other work has taken since
 # their last slice. Requests pile up meanwhile: at a load of 80 %, they wait five times its length.

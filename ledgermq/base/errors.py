@@ -4,6 +4,7 @@ import zlib
 from typing import Any, Final
 
 # No valid topic or group has a longer name.
+# A checksum replaces the end of a longer client id or metric label.
 MAX_SHOWN_NAME_CHARS: Final = 255
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Final
 
+# The name lookups and requests to an address server that run at once; the others wait.
 MAX_THREADS: Final = 64
 _NAME: Final = "ledgermq network call"
 _POLL_S: Final = 0.02

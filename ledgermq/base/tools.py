@@ -4,6 +4,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+# A program such as `openssl` is ended after this time.
 TOOL_S: Final = 30.0
 
 

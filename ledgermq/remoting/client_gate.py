@@ -13,6 +13,7 @@ from ledgermq.base.net.tls.gate import Gate
 from .acl.white_addresses import WhiteAddresses
 from .proxy_header import MAX_BYTES, ProxyHeader, parse_header
 
+# A connection is closed if its PROXY header is not complete within this time.
 _PATIENCE_S: Final = 30.0
 # A socket with part of a header stays readable, so the rest is polled for.
 _POLL_S: Final = 0.05

@@ -26,6 +26,7 @@ FORWARDING_FIELDS = frozenset({HOP_FIELD, CLIENT_FIELD, HOLD_FIELD, REPEAT_FIELD
 # A character needs up to 6 bytes in JSON. The properties of a message have at most 32,767 bytes,
 # and the other fields are short.
 _JSON_BYTES = 6
+# A request with larger header fields or a larger body is not forwarded, and gets MESSAGE_ILLEGAL.
 _MAX_FIELDS_BYTES = _JSON_BYTES * (64 << 10)
 _MAX_BODY_BYTES = MAX_FRAME_BYTES - _MAX_FIELDS_BYTES - (64 << 10)
 

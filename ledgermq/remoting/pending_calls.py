@@ -20,6 +20,7 @@ _LARGE = frozenset(
     {RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE, RequestCode.POP_MESSAGE}
 )
 _ARRIVING_MS = 3000
+# The extra time for a pull or pop while a response is still arriving; then it times out.
 _MAX_EXTENSION_MS = 120_000
 
 Outcome = RemotingCommand | Exception

@@ -17,6 +17,7 @@ log = get_logger(__name__)
 # Maximum tasks of one connection, and how many of them run at once: each may produce a response of
 # megabytes.
 MAX_TASKS = 4096
+# The tasks of one connection that run at a time; the others wait.
 MAX_RUNNING = 64
 # One-way requests cannot be rejected: with this many tasks, later requests wait. They have their
 # own `MAX_RUNNING`, since other tasks may wait for a response that is then not read.

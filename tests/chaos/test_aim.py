@@ -120,11 +120,16 @@ def run_billing(folder: Path, options: str) -> dict[str, Any]:
 
 
 def test_deliver_again_overlaps_two_calls(tmp_path: Path) -> None:
+    """The fault stores up to three new messages twice, and freezes the workers for up to 0.4 s.
+
+    It does so only in unordered topics.
+    """
     found = run_billing(tmp_path, "--only 'deliver again'")["program"]
     assert found["failure"]["likely_bugs"] == ["the handler is not idempotent"]
 
 
 def test_a_short_full_run_kills_the_leader(tmp_path: Path) -> None:
+    """With every seed, one of the first three faults kills the leader."""
     assert "kill the leader" in [fault["kind"] for fault in run_billing(tmp_path, "")["faults"]]
 
 
@@ -141,6 +146,10 @@ def run_till(folder: Path, bug: str, options: str) -> dict[str, Any]:
 
 @pytest.mark.parametrize("has_toxiproxy", [False, True])
 def test_a_check_that_always_commits_fails(tmp_path: Path, has_toxiproxy: bool) -> None:
+    """Without toxiproxy, `lose responses` pauses both followers, so that sends commit too late.
+
+    Only a check's rollback counts as the situation, because a commit may be right or wrong.
+    """
     option = f"--toxiproxy {toxiproxy()}" if has_toxiproxy else ""
     found = run_till(tmp_path, "always-commits", f"--only 'lose responses' {option}")
     assert found["failure"]["likely_bugs"] == ["the transaction check always commits"]
@@ -159,6 +168,7 @@ def test_a_slow_commit_overrules_its_check(tmp_path: Path) -> None:
 
 
 def test_the_kill_follows_an_early_ack(tmp_path: Path) -> None:
+    """`kill a worker` also stops the other workers for about 3 s."""
     found = run_till(tmp_path, "acknowledges-first", "--only 'kill a worker'")
     assert found["failure"]["likely_bugs"] == ["the handler acknowledges before its work"]
     assert found["situations"][1]["state"] == "tested"

@@ -23,6 +23,7 @@ from .messages import read_message
 # No further retries are counted while so many wait.
 MAX_COUNTED: Final = 1_000_000
 # A new leader reads so many delayed messages in all, and so many in one part.
+# Retries that it has not read count in the lag only when their delay has ended.
 MAX_READS: Final = 100_000
 _READS_AT_ONCE: Final = 2000
 

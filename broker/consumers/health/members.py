@@ -23,6 +23,7 @@ MAX_ASKED: Final = 256
 _TIMEOUT_MS: Final = 3000
 # A longer report is decoded in a thread, and one of more than about 600 queues not at all.
 _LONG_BYTES: Final = 8 << 10
+# A larger report of a member is ignored, so causes lack that client and its stack.
 _MAX_BYTES: Final = 256 << 10
 # A Go handler that fails without a pause is between two deliveries in about one report of five.
 _GO_SAMPLES: Final = 30

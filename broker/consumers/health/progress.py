@@ -19,6 +19,7 @@ _TREND: Final = 12
 _JUDGED: Final = 12
 # Retention is reported during the last 1/4 of a message's time.
 _LAST_PART: Final = 4
+# The health of a consumer group omits further causes.
 MAX_CAUSES: Final = 10
 _MAX_CLIENTS: Final = 10
 

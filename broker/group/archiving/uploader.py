@@ -38,6 +38,7 @@ _MAX_BACKOFF_TICKS: Final = 10
 _APPLY_PAUSE_S: Final = 0.005
 _WARNING_MS: Final = 60_000
 # Docker kills a process 10 s after it has asked it to stop.
+# The next leader uploads what the final upload has not finished in this time.
 _LAST_UPLOAD_S: Final = 3.0
 
 

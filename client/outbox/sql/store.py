@@ -14,6 +14,7 @@ from ledgermq.client.outbox.rows import Row, State, Values
 from . import statements
 from .schema import MYSQL
 
+# The rows of a topic in one read, and their bytes. The next read takes the others.
 BATCH_ROWS: Final = 1000
 BATCH_BYTES: Final = 8 << 20
 # Retries and delayed rows take only a part of a batch, so that new rows have room.

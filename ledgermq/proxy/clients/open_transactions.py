@@ -15,6 +15,8 @@ from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.headers.transaction import ASKED_AGAIN_MS, RENEW_MS, EndTransactionRequest
 
+# The open transactions that are reported if their producer crashes. For an older one, the broker
+# repeats a check that has rolled it back.
 _MAX_OPEN: Final = 10_000
 
 

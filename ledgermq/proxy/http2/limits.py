@@ -25,6 +25,7 @@ class Limits:
     """
 
     message_bytes: int = _MESSAGE_BYTES
+    # Larger headers close the connection; more fields end the call.
     header_bytes: int = 32 << 10
     header_fields: int = 128
     streams: int = 10_000
@@ -54,6 +55,8 @@ class Allowance:
         responses: the number of responses since the last refill.
     """
 
+    # The burst of such frames, and the refills by time and by response. An excess closes the
+    # connection.
     _CAPACITY: Final = 2000
     _PER_MS: Final = 0.1
     _PER_RESPONSE: Final = 10

@@ -23,6 +23,7 @@ from .users import User
 DECIDING_FIELDS: Final = frozenset({ACCESS_KEY, "b", "topic", "consumerGroup", *FORWARDING_FIELDS})
 _MAX_HEADER_BYTES: Final = 64 << 10
 # Limits of the cache: its grants, and the characters in the deciding fields of one.
+# A full cache is cleared.
 _MAX_GRANTS: Final = 16_384
 _MAX_DECIDING_CHARS: Final = 1024
 

@@ -9,6 +9,7 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand
 
 # The senders are not authenticated, so everything that they name has a limit.
+# Beyond this number, the oldest consumer group is forgotten.
 MAX_GROUPS: Final = 1000
 _MAX_HEARTBEAT_BYTES: Final = 16 << 10
 _MAX_CHARS: Final = 300

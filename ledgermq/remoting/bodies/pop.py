@@ -10,6 +10,7 @@ from .stats import MessageQueue
 
 PULL_MODE = "PULL"
 POP_MODE = "POP"
+# A list of stuck keys omits further keys.
 MAX_STUCK_KEYS = 100
 MAX_FAILURES = 256
 

@@ -225,6 +225,8 @@ def limit_of(group: Brokers, name: str) -> int:
 
 
 async def test_workers_correct_the_limit_of_redeliveries(tmp_path: Path) -> None:
+    """Without the key, a worker only raises a lower limit: to 16, or to a higher `max_retries`."""
+
     def program(group: Brokers, address: str) -> None:
         with sync.Admin(address) as admin:  # as version 0.1 has created it
             admin.create_group("old", max_retries=3)
@@ -244,6 +246,11 @@ async def test_workers_correct_the_limit_of_redeliveries(tmp_path: Path) -> None
 
 
 async def test_each_virtual_host_finds_its_topic_again(tmp_path: Path) -> None:
+    """Without the consumer group that records its owner, two hosts' queues would share a topic.
+
+    To separate them, create that group, as with `mqadmin updateSubGroup -g shop-eu-mail%host%shop`,
+    and restart the programs of the other host.
+    """
     hosts = {"": "x-test-mail", "x": "test-mail", "x-test": "mail"}
 
     def send(url: str) -> None:

@@ -163,6 +163,10 @@ async def test_a_batch_waits_after_retry_and_delays_neither_others_nor_a_stop(tm
 @pytest.mark.thorough
 @pytest.mark.parametrize("kind", KINDS[2:])
 async def test_a_batch_leaves_a_worker_whose_only_thread_hangs(tmp_path, kind, monkeypatch):
+    """An unordered batch has timed out, and no thread becomes free within 5 s.
+
+    It goes back to the broker, and uses up no retry.
+    """
     monkeypatch.setattr("ledgermq.client.consumer.pop.admission.PART_STALL_S", 0.2)
     monkeypatch.setattr("ledgermq.client.consumer.handlers.batches._HUNG_S", 0.2)
     may_end = threading.Event()
@@ -220,6 +224,11 @@ else:
 @pytest.mark.parametrize("style", ["asyncio", "blocking"])
 @pytest.mark.parametrize("ordered", [True, False])
 async def test_only_the_message_that_exits_becomes_a_dead_letter(tmp_path, style, ordered) -> None:
+    """`sys.exit` in a batch of several messages counts as a crash.
+
+    A `SimpleConsumer` lets their leases expire, and a `Consumer` gets them again without limit.
+    """
+
     async def supervise() -> None:
         command = sys.executable, "-c", EXITING_WORKER, shop.where, style, str(ordered)
         while True:
@@ -244,6 +253,7 @@ async def test_only_the_message_that_exits_becomes_a_dead_letter(tmp_path, style
 
 @pytest.mark.thorough
 async def test_hooks_and_returned_lists_acknowledge_no_failed_batch(tmp_path) -> None:
+
     class Forgiving(Hooks):
         @contextmanager
         def handling(self, group, message):

@@ -134,6 +134,7 @@ async def test_a_send_after_the_first_check_prevents_the_change(tmp_path, monkey
 
 
 async def test_concurrent_changes_end_in_the_layout_of_the_route(tmp_path, monkeypatch):
+    """Of two different changes at the same time, one waits or is refused."""
     monkeypatch.setattr(store, "SETTLE_MS", 1000)
     async with running(tmp_path) as (chat, other, old), Admin(chat.where) as admin:
         await asyncio.gather(*(group.ask(topic_request("T", 3)) for group in (chat, other)))
@@ -221,6 +222,11 @@ async def test_a_retired_group_is_no_part_of_the_layout(tmp_path):
 
 
 async def test_an_abandoned_pause_survives_a_restart_and_then_ends(tmp_path, monkeypatch):
+    """Sends and further changes can fail for up to 35 s after an abandoned change.
+
+    That happens if the topic's creation is interrupted, if a broker group cannot store a change, or
+    if the topic is deleted at only some groups within 35 s after its creation or a change.
+    """
     async with running(tmp_path) as (chat, other, old):
         send = send_request("T", b"x", 0, layout=old._instance.routes.cached("T").mark)
         pause = LayoutChange(topic="T", phase=Phase.FENCED, queues={GROUP: 2, "Z": 2})
@@ -323,6 +329,12 @@ async def test_no_group_gets_the_topic_while_all_its_groups_are_down(tmp_path):
 
 @pytest.mark.parametrize(("attributes", "total"), [(LITE, 4), (LITE, 2), ("", 2)])
 async def test_a_topic_that_was_created_twice_joins_only_when_finished(tmp_path, attributes, total):
+    """Two broker groups have created the topic without finding each other.
+
+    They reject the sends of producers whose route lists both, until all messages are finished, or
+    until `updateTopicPerm` closes the newer topic. For that, only the newer topic's messages must
+    be finished.
+    """
     async with running(tmp_path, has_topic=False) as (chat, other, old):
         await queues_of(old)
         await stop_first(chat)
@@ -375,6 +387,10 @@ async def test_a_restored_topic_accepts_only_the_route_of_all_its_groups(tmp_pat
 
 
 async def test_a_name_with_another_queue_cannot_start_before_the_change(tmp_path):
+    """A replay is refused if two queues have the name's messages, or a group cannot tell.
+
+    `lite.sub.reset.offset.*` then repeats only the messages in the present queue.
+    """
     async with running(tmp_path) as (chat, other, old), chat.consumer() as consumer:
         before = await queues_of(old)
         await finish(chat)

@@ -1,4 +1,8 @@
-"""A producer that starts while the name servers lack its topic."""
+"""A producer that starts while the name servers lack its topic.
+
+An outage may hide a topic while no broker is registered, while a broker group has not registered
+its topics, and while the topic's broker groups are down. A send then waits.
+"""
 
 import asyncio
 from contextlib import AsyncExitStack

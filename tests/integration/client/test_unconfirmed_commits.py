@@ -95,6 +95,7 @@ async def test_sends_that_time_out_are_not_stored(bank):
 @pytest.mark.thorough
 @pytest.mark.parametrize("bank", [300], indirect=True)
 async def test_blocks_that_time_out_follow_in_order_despite_checks(bank):
+    """A commit that waits for an earlier one postpones its checks."""
     await bank.commit("1", fails=True)
     for body in "23":
         await bank.commit(body, timeout=0.3)
@@ -107,6 +108,7 @@ async def test_blocks_that_time_out_follow_in_order_despite_checks(bank):
 
 
 async def test_blocks_without_a_commit_hold_nothing_back(bank):
+    """A block that still runs, has raised, or has rolled back delays no later message."""
     with suppress(ValueError):
         async with bank.producer.begin("T", "raises", key="k"):
             raise ValueError
@@ -119,6 +121,7 @@ async def test_blocks_without_a_commit_hold_nothing_back(bank):
 
 
 async def test_the_commits_of_a_busy_key_do_not_wait_for_each_other(bank, monkeypatch):
+    """The commits of overlapping blocks are sent together, until one attempt fails."""
     end, all_under_way = bank.producer._calls.end_transaction, asyncio.Barrier(16)
 
     async def end_together(*arguments):

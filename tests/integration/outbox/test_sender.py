@@ -215,6 +215,8 @@ async def test_a_close_during_a_poll_releases_the_lease(sqlite, group, monkeypat
 
 
 async def test_statements_that_hang_take_no_connection_of_the_application(sqlite, monkeypatch):
+    """With a blocking driver, a sender opens another connection when a statement hangs for 30 s."""
+
     def hangs(db):
         hanging.append(db)
         wait_until(sender._pump._stopping.is_set)

@@ -45,6 +45,10 @@ async def sort(chat: Chat, bodies: str) -> None:
 async def test_a_late_subscriber_holds_behind_abandoned_names(
     tmp_path: Path, monkeypatch, caplog, crowded: int
 ) -> None:
+    """Messages that the leader has not sorted by name yet are always held.
+
+    It sorts them when a subscriber receives, or when a queue has over 4,096 of them.
+    """
     monkeypatch.setattr(leases, "CROWDED", crowded)
     async with opened(tmp_path, **SETTINGS, nodes=1) as chat:
         await sort(chat, "b1 c1 d1 a1 a2")
@@ -91,6 +95,11 @@ async def test_the_removal_of_a_topic_without_a_group_is_reported(tmp_path: Path
 @pytest.mark.thorough
 @pytest.mark.parametrize("ending", ["the subscriber returns", "the time ends"])
 async def test_a_new_leader_holds_what_subscribers_have_awaited(tmp_path: Path, ending) -> None:
+    """After a failover, all names hold from the oldest message that a subscriber has awaited.
+
+    That lasts until the subscribers have returned, or for 2 minutes. The leader stores that place
+    about once a second.
+    """
     async with opened(tmp_path, **SETTINGS, nodes=3) as chat, chat.consumer("a") as late:
         await sort(chat, "b1")
         await sort(chat, "a1 c1")
