@@ -25,12 +25,14 @@ from ledgermq.remoting.headers.pop import (
 
 _ANY_QUEUE: Final = -1
 _HOLD_MS: Final = 60_000
+# The watches that are held for all consumers of a user. Further sources are asked, like busy ones.
 _MAX_HELD: Final = 10_000
 # After a message, a source gets no watch for this long: one that ends soon costs more than asking.
 _BUSY_MS: Final = 5000
 # The time for the response to a watch after its hold, and for that to a withdrawal.
 _RESPONSE_MS: Final = 5000
 # The number of sources without a watch that are asked together, and the time for their responses.
+# If there are more such sources, a random choice of them is asked.
 _MAX_ASKED: Final = 16
 _ASK_MS: Final = 500
 _UNKNOWN: Final = NotificationResponse(has_msg=False)
