@@ -9,6 +9,7 @@ import hashlib
 import os
 import platform
 import shutil
+import subprocess
 import sys
 import tempfile
 import textwrap
@@ -20,6 +21,29 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parent
 _CACHE = ROOT / "build" / "compiled"
+# The modules whose loops run for each byte of a request. The others mostly call Python's API, and
+# get -Og, which compiles in two thirds of the time of -O1. See docs/adr/0005.
+_LEVELS = {
+    "_checksum": "-O2", "_send_header": "-O2", "_fast_check": "-O1", "_grpc_calls": "-O1",
+    "_grpc_requests": "-O1", "_grpc_responses": "-O1", "_hpack": "-O1", "_messages": "-O1",
+    "_record": "-O1",
+}  # fmt: skip
+_FLAGS = "-g0", "-fno-plt"
+# Stands in for Python's header. Cython releases every variable on every error path, and these
+# thousands of inlined copies would take a seventh of the compiler's time.
+_HEADER = """
+#ifndef LEDGERMQ_PYTHON_H
+#define LEDGERMQ_PYTHON_H
+#include_next <Python.h>
+
+static __attribute__((noinline, unused)) void ledgermq_decref(PyObject *o) { Py_DECREF(o); }
+static __attribute__((noinline, unused)) void ledgermq_xdecref(PyObject *o) { Py_XDECREF(o); }
+#undef Py_DECREF
+#undef Py_XDECREF
+#define Py_DECREF(o) ledgermq_decref((PyObject *) (o))
+#define Py_XDECREF(o) ledgermq_xdecref((PyObject *) (o))
+#endif
+"""
 
 
 class CompileError(Exception):
@@ -85,13 +109,26 @@ def _compile(package: Path, temporary: Path) -> None:
     # Imported here: without them an installation still succeeds.
     from Cython.Build import cythonize  # noqa: PLC0415
     from setuptools import Extension  # noqa: PLC0415
+    from setuptools.command.build_ext import build_ext  # noqa: PLC0415
     from setuptools.dist import Distribution  # noqa: PLC0415
+
+    class BuildWithHeaders(build_ext):
+        def build_extensions(self) -> None:
+            includes = [f"-I{folder}" for folder in self.include_dirs]
+            for level in {*map(_level, sources)}:
+                options = [*self.compiler.compiler_so, *includes, *_FLAGS, level]
+                _write_header(temporary / f"include{level}", options)
+            super().build_extensions()
 
     # The largest first, so that no core waits for it at the end.
     sources = sorted(package.glob("*.pyx"), key=lambda path: -path.stat().st_size)
     modules = [
         Extension(
-            f"ledgermq.compiled.{p.stem}", [str(p)], libraries=["z"], extra_compile_args=_flags(p)
+            f"ledgermq.compiled.{p.stem}",
+            [str(p)],
+            include_dirs=[f"{temporary}/include{_level(p)}"],
+            libraries=["z"],
+            extra_compile_args=[*_FLAGS, _level(p)],
         )
         for p in sources
     ]
@@ -103,20 +140,27 @@ def _compile(package: Path, temporary: Path) -> None:
         # Omit the support for introspection and pickling, which slows down the compiler.
         compiler_directives={"binding": False, "auto_pickle": False},
     )
-    command = Distribution({"ext_modules": made}).get_command_obj("build_ext")
+    command = BuildWithHeaders(Distribution({"ext_modules": made}))
     command.build_lib, command.build_temp = f"{temporary}/made", f"{temporary}/objects"
     command.parallel = True
     command.ensure_finalized()
     command.run()
 
 
-def _flags(source: Path) -> list[str]:
-    """Return the compiler's options for a module; a level in CFLAGS takes precedence."""
-    if "-O" in os.environ.get("CFLAGS", ""):
-        return ["-g0"]
-    # A module with a .pxd has the loops over bytes that the others call. Those others take
-    # less than 5 % of a broker's CPU time, and -O1 compiles them in half the time.
-    return ["-g0", "-O2" if source.with_suffix(".pxd").exists() else "-O1"]
+def _level(source: Path) -> str:
+    """Return the optimisation level of a module; a level in CFLAGS takes precedence."""
+    levels = [flag for flag in os.environ.get("CFLAGS", "").split() if flag.startswith("-O")]
+    return levels[-1] if levels else _LEVELS.get(source.stem, "-Og")
+
+
+def _write_header(folder: Path, compiler: list[str]) -> None:
+    """Write `_HEADER`, and precompile it with the command that will compile its modules."""
+    folder.mkdir()
+    (header := folder / "Python.h").write_text(_HEADER)
+    # Each level needs its own, because GCC takes its default options from this file.
+    # Only GCC uses the result. Without it, a compiler reads the header itself.
+    command = *compiler, "-DPY_SSIZE_T_CLEAN=", "-x", "c-header", header, "-o", f"{header}.gch"
+    subprocess.run(command, check=False, capture_output=True)
 
 
 class CustomBuildHook(BuildHookInterface[Any]):
