@@ -20,14 +20,22 @@ import click
 from tests.support.cluster import ROOT
 from tests.support.releases import RELEASES, ReleaseMissingError
 
-from . import compression, features, paths, report, runs, waits
+from . import compression, dashboard, features, paths, report, runs, waits
 
 
 @click.command(help=__doc__)
 @click.argument(
     "names",
     nargs=-1,
-    type=click.Choice([*paths.MAIN, *features.OF_GROUP, *compression.OF_GROUP, *waits.OF_GROUP]),
+    type=click.Choice(
+        [
+            *paths.MAIN,
+            *features.OF_GROUP,
+            *compression.OF_GROUP,
+            *dashboard.OF_GROUP,
+            *waits.OF_GROUP,
+        ]
+    ),
 )
 @click.option("--baseline", default=RELEASES[-1], metavar="COMMIT", help="[default: last release]")
 @click.option("--scale", default=1.0, show_default=True, help="Multiplies the numbers of messages.")

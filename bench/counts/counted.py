@@ -12,7 +12,7 @@ from pathlib import Path
 
 from ledgermq.compiled import IS_COMPILED
 
-from . import compression, features, paths, servers, waits
+from . import compression, dashboard, features, paths, servers, waits
 from .world import World, remove_threads
 
 
@@ -52,7 +52,11 @@ def main(folder: str, unit: str, scale: str, *names: str) -> None:
     for start, known in (
         (
             servers.start_group,
-            paths.OF_GROUP | features.OF_GROUP | compression.OF_GROUP | waits.OF_GROUP,
+            paths.OF_GROUP
+            | features.OF_GROUP
+            | compression.OF_GROUP
+            | dashboard.OF_GROUP
+            | waits.OF_GROUP,
         ),
         (servers.start_master, paths.OF_MASTER),
     ):
