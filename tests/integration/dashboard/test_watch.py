@@ -71,13 +71,13 @@ async def test_a_stall_of_the_dashboard_is_no_fault_of_a_node(
 
     async def delayed(session: Session, addresses: list[str]) -> object:
         nonlocal calls
-        if (calls := calls + 1) == 2:
+        if (calls := calls + 1) == 3:
             time.sleep(3 * POLL_S - time.monotonic() % POLL_S + 0.02)  # noqa: ASYNC251
             return {addresses[0]: RequestTimeoutError(addresses[0], 28, 2000)}
-        await asyncio.sleep(0.3 if calls == 3 else 0)
+        await asyncio.sleep(0.3 if calls == 4 else 0)
         return await runtime_infos(session, addresses)
 
     await watch.start()
     monkeypatch.setattr("ledgermq.dashboard.watch.runtime_infos", delayed)
-    await until(lambda: calls > 3, what="the polls after the stall")
+    await until(lambda: calls > 4, what="the polls after the stall")
     assert [list(story.events) for story in watch.stories.values()] == [[]]
