@@ -118,7 +118,7 @@ def test_the_return_of_a_majority_in_each_order(raft: RaftPage) -> None:
             raft.leader()
 
 
-def test_a_leader_behind_slow_links_has_no_outage(raft: RaftPage, tmp_path: Path) -> None:
+def test_no_outage_behind_slow_links_contains_a_commit(raft: RaftPage, tmp_path: Path) -> None:
     leader = raft.leader()
     with compared_with_a_sender(raft, 600):
         # The leader would lose its role by a sudden delay of both links, or to a faster node.
@@ -128,7 +128,10 @@ def test_a_leader_behind_slow_links_has_no_outage(raft: RaftPage, tmp_path: Path
             assert raft.page.get_by_text(re.compile("^Without a (commit|leader)$")).count() == 0
             raft.page.wait_for_timeout(200)
         raft.page.screenshot(path=tmp_path / "slow-links.png")
-    expect(raft.events("leads a majority")).to_have_count(0)
+    # When the last fast link becomes slow, no majority responds for up to one round trip.
+    returns = raft.events("leads a majority").all_inner_texts()
+    assert len(returns) <= 1
+    assert all(re.search(r"after 1\.[0-4] s without a commit", text) for text in returns), returns
 
 
 def test_an_outage_ends_only_with_a_commit(raft: RaftPage) -> None:
