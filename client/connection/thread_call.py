@@ -28,8 +28,11 @@ class OneSignal:
         self._lock.acquire()
 
     def set(self) -> None:
-        """End the wait."""
-        self._lock.release()
+        """End the wait; a second call does nothing."""
+        try:  # noqa: SIM105 (`suppress` is slower)
+            self._lock.release()
+        except RuntimeError:
+            pass
 
     def wait(self) -> None:
         """Block until `set`."""
