@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Protocol, override
 from weakref import WeakValueDictionary
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.consumers.health.backlog import Backlogs
 from ledgermq.broker.consumers.health.obstacles import Obstacles
@@ -37,6 +38,7 @@ from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.stale_marks import Holder
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import RETRY_PREFIX
 
@@ -249,10 +251,13 @@ class Coordinator(BrokerService):
             if (end := self.reader.max_offset(name, queue_id))
         }
 
-    async def delete_topic(self, topic: str) -> None:
+    async def delete_topic(self, topic: str, most_stored: int | None = None) -> None:
         """Delete a topic and its retry topics of pops; then end their leases.
 
         A retry topic that another group shares stays, and this topic's group skips its messages.
+
+        Raises:
+            PeerError: the topic has stored more messages than `most_stored`, so nothing changes.
         """
         known, groups = self.metadata.topics, self.metadata.groups
         names, shared = [topic] if topic in known else [], list[GroupQueue]()
@@ -265,6 +270,9 @@ class Coordinator(BrokerService):
             else:
                 names.append(retry)
         async with self.popped.overruled(lambda queue: queue.topic in names or queue in shared):
+            if most_stored is not None and self._count_stored(topic) > most_stored:
+                remark = f"the topic {topic} has got messages since they were counted"
+                raise PeerError(ResponseCode.INVALID_PARAMETER, remark)
             leases = set(self.popped.leases_of(lambda queue: queue.topic in names))
             deletion = Deletion(self.node.records.store_ms(), self.engine.end_pos)
             has_left = self.backlogs.has_left
@@ -286,6 +294,13 @@ class Coordinator(BrokerService):
         # This comes last, so a deletion that fails drops no message of a topic that remains.
         is_deleted = topic in names and not topics.is_retry(topic)
         await self.end_waiting(topic, deletion if is_deleted else None)
+
+    def _count_stored(self, name: str) -> int:
+        """Return how many messages a topic has ever stored, with those that are not committed."""
+        topic, pending = self.metadata.topics.get(name), self.node.pending
+        pending.flush_now()
+        count = max(topic.read_queue_nums, topic.write_queue_nums) if topic else 0
+        return sum(pending.next_offset((name, queue_id)) for queue_id in range(count))
 
     async def end_waiting(self, topic: str, deletion: Deletion | None) -> None:
         """Give up a topic's delayed messages up to a deletion, and its open transactions."""

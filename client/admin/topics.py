@@ -22,6 +22,7 @@ from ledgermq.remoting.headers.topic import (
     CreateTopicListRequest,
     CreateTopicRequest,
     DeleteTopicInNamesrvRequest,
+    DeleteTopicRequest,
     TopicRequest,
 )
 from ledgermq.remoting.names import DEFAULT_TOPIC
@@ -147,6 +148,7 @@ async def delete_topic(
     cluster: str,
     leaders: Mapping[str, str],
     deleted_from: Callable[[str], None] = lambda _where: None,
+    counted: Mapping[str, int] | None = None,
 ) -> None:
     """Delete a topic at the leaders of a cluster, then at every name server.
 
@@ -155,6 +157,7 @@ async def delete_topic(
         cluster: the cluster's name.
         leaders: see `leaders`.
         deleted_from: called after each of the two steps.
+        counted: by broker name, the sum of the queues' end offsets; a broker with more refuses.
 
     Raises:
         AdminError: it was not deleted everywhere, or one of its broker groups is down.
@@ -166,9 +169,14 @@ async def delete_topic(
                 " nothing was deleted",
                 f"Start it. If it is gone for good: mqadmin retireGroup -b {absent[0]} --lost",
             )
+
+    async def delete(name: str, address: str) -> None:
+        stored = None if counted is None else counted.get(name, 0)
+        header = DeleteTopicRequest(topic=topic, lmq_stored=stored)
+        await session.call_broker(address, RequestCode.DELETE_TOPIC_IN_BROKER, header)
+
     try:
-        code, named = RequestCode.DELETE_TOPIC_IN_BROKER, TopicRequest(topic=topic)
-        await in_turn(leaders, lambda _, address: session.call_broker(address, code, named))
+        await in_turn(leaders, delete)
         deleted_from(f"cluster [{cluster}]")
         header = DeleteTopicInNamesrvRequest(topic=topic, cluster_name=cluster)
         await session.update_name_servers(RequestCode.DELETE_TOPIC_IN_NAMESRV, header)

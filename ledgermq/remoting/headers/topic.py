@@ -34,9 +34,20 @@ class CreateTopicListRequest(Header):
 
 
 class TopicRequest(Header):
-    """Codes 202, 215, 217, 300, 351 and 77023: a topic, by name."""
+    """Codes 202, 217, 300, 351 and 77023: a topic, by name."""
 
     topic: str
+
+
+class DeleteTopicRequest(Header):
+    """Code 215.
+
+    Attributes:
+        lmq_stored: ledgermq; the deletion is refused if the topic has ever stored more messages.
+    """
+
+    topic: str
+    lmq_stored: int | None = None
 
 
 class ForgetBrokerRequest(Header):
