@@ -2,12 +2,14 @@
 
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 
 from ledgermq.client.admin.groups import group_names
+from ledgermq.client.admin.holders import HolderKind, holders, kind_of
 from ledgermq.client.admin.previews import Effects, Kind, preview, unreachable
 from ledgermq.client.admin.topics import topic_config
-from ledgermq.client.errors import AdminError
+from ledgermq.client.errors import AdminError, ClientError
 
 from .routes import Ask, Preview
 
@@ -32,13 +34,24 @@ async def counted(ask: Ask, effects: Effects) -> Preview:
     return Preview(texts or ([] if ask.watch.missing() else [ask.t("effect_none")]), losses)
 
 
+async def about_first_reader(ask: Ask, text: str) -> list[str]:
+    """Return this text if the brokers say that the form's topic waits for its first reader."""
+    with suppress(ClientError):
+        for row in (await holders(ask.session, topic=ask.value("topic"))).rows:
+            if kind_of(row) is HolderKind.UNREAD_TOPIC:
+                return [ask.t(text, topic=row.topic, count=f"{row.messages:,}")]
+    return []
+
+
 async def require_all_groups(ask: Ask, topics: Iterable[str] = ()) -> None:
     """Refuse a change that a broker group would miss; name servers forget one that is down.
 
     Raises:
-        AdminError: one cannot be reached.
+        AdminError: one cannot be reached, or refuses to tell its state.
     """
     if missing := sorted({*ask.watch.missing(), *await unreachable(ask.session, topics)}):
+        if cause := ask.watch.refusal():
+            raise AdminError(ask.t("keys_refused", cause=cause), ask.t("keys_refused_next"))
         raise AdminError(ask.t("unreachable", groups=", ".join(missing)), ask.t("unreachable_next"))
 
 

@@ -17,7 +17,13 @@ from ledgermq.client.admin.groups import (
 )
 from ledgermq.client.admin.session import in_turn
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.acting import counted, require_all_groups, require_group, require_topic
+from ledgermq.dashboard.acting import (
+    about_first_reader,
+    counted,
+    require_all_groups,
+    require_group,
+    require_topic,
+)
 from ledgermq.dashboard.formats import in_zone, zone_name
 from ledgermq.dashboard.routes import Ask, Done, Preview, action, preview
 from ledgermq.dashboard.view import Field, Form, hidden
@@ -78,7 +84,9 @@ async def preview_reset(ask: Ask) -> Preview:
         offsets = shown
     effects = previews.of_move(ask.session, group, topic, offsets, repeats=at_ms is not None)
     rows = sorted((queue.broker_name, queue.queue_id, at) for queue, at in offsets.items())
-    return (await counted(ask, effects))._replace(basis=msgspec.json.encode(rows).decode())
+    texts, losses, _ = await counted(ask, effects)
+    also = await about_first_reader(ask, "first_reader_ends") if losses else []
+    return Preview([*texts, *also], losses, msgspec.json.encode(rows).decode())
 
 
 def _counted(ask: Ask) -> dict[MessageQueue, int]:

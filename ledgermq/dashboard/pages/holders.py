@@ -1,16 +1,24 @@
 """The table of those who hold the disk, on the page of consumers, and its ways of release."""
 
+import shlex
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from ledgermq.client.admin import previews
-from ledgermq.client.admin.groups import group_config, put_group
+from ledgermq.client.admin.groups import group_config, progress, put_group
 from ledgermq.client.admin.holders import HolderKind, holders, kind_of
 from ledgermq.client.admin.replay import unreplayed_offsets
 from ledgermq.client.admin.session import in_turn
 from ledgermq.client.errors import AdminError, ClientError
-from ledgermq.dashboard.acting import counted, require_all_groups, require_group, require_topic
+from ledgermq.dashboard.acting import (
+    about_first_reader,
+    counted,
+    require_all_groups,
+    require_group,
+    require_topic,
+)
 from ledgermq.dashboard.formats import size
 from ledgermq.dashboard.routes import (
     ROWS,
@@ -119,7 +127,8 @@ async def preview_release(ask: Ask) -> Preview:
     way = _chosen(ask)
     found = await way.preview(_with_name(ask))
     hint = ask.t(way.hint, name=ask.value("group"), topic=ask.value("topic"))
-    return found._replace(texts=[hint, *found.texts])
+    rest = await way.rest(ask) if way.rest else []
+    return found._replace(texts=[hint, *found.texts, *rest])
 
 
 @action("/holder/release")
@@ -192,26 +201,50 @@ async def _preview_redelivery(ask: Ask) -> Preview:
     return Preview([ask.t("not_redelivered_count", count=f"{waiting:,}")])
 
 
+async def _rest_of_topic(ask: Ask) -> list[str]:
+    return await about_first_reader(ask, "first_reader_stays")
+
+
+async def _rest_of_pops(ask: Ask) -> list[str]:
+    group, topic = ask.value("group"), ask.value("topic")
+    queues = (await progress(ask.session, group)).offset_table
+    if not any(at.kept for queue, at in queues.items() if queue.topic == topic):
+        return []
+    command = shlex.join(["mqadmin", "skipAccumulatedMessage", "-g", group, "-t", topic])
+    return [ask.t("pops_stay", command=command)]
+
+
 class _Way(NamedTuple):
-    """A way of release; `hint` names its explanation, and `command` its subcommand of `mqadmin`."""
+    """A way of release; `hint` names its explanation, and `command` its subcommand of `mqadmin`.
+
+    `rest` names what may still hold the same messages afterwards.
+    """
 
     preview: ShowPreview
     do: DoAction
     hint: str
     command: str = ""
+    rest: Callable[[Ask], Awaitable[list[str]]] | None = None
 
 
 _WAYS = {
-    "skip": _Way(consumer_actions.preview_reset, consumer_actions.reset, "skip_hint"),
-    "leave": _Way(_preview_leaving, _leave, "leave_hint", "leaveTopic"),
+    "skip": _Way(
+        consumer_actions.preview_reset, consumer_actions.reset, "skip_hint", rest=_rest_of_pops
+    ),
+    "leave": _Way(_preview_leaving, _leave, "leave_hint", "leaveTopic", rest=_rest_of_topic),
     "exempt_group": _Way(
-        _preview_group_exemption, _exempt_group, "exempt_group_hint", "updateSubGroup"
+        _preview_group_exemption,
+        _exempt_group,
+        "exempt_group_hint",
+        "updateSubGroup",
+        rest=_rest_of_topic,
     ),
     "delete_group": _Way(
         consumer_actions.preview_deletion,
         consumer_actions.delete,
         "delete_group_hint",
         "deleteSubGroup",
+        rest=_rest_of_topic,
     ),
     "exempt_topic": _Way(
         partial(_preview_topic, of_groups=True), _exempt_topic, "exempt_topic_hint"

@@ -10,8 +10,7 @@ def notices(ask: Ask, *, of_groups: bool = True) -> list[Notice]:
     found = []
     if ask.watch.problem is not None:
         found.append(Notice(ask.t("name_server_silent"), "bad", str(ask.watch.problem)))
-    if refusing := ask.watch.refusing():
-        cause = refusing[0].problem.rpartition("DESC: ")[2]
+    if cause := ask.watch.refusal():
         found.append(Notice(ask.t("keys_refused", cause=cause), "bad", ask.t("keys_refused_next")))
     if not of_groups:
         return found

@@ -36,6 +36,7 @@ from ledgermq.remoting.command import request
 from tests.support import free_ports, until
 from tests.support.access import ADMIN
 from tests.support.brokers import Brokers, with_accounts
+from tests.support.users import WITH_USERS
 from tests.unit.proxy.endpoint import Endpoint
 
 TOKEN = 'name="token" value="([^"]+)"'
@@ -135,6 +136,23 @@ async def test_pages_of_servers_with_accounts(
             for path in ("/topics", "/topic?name=Orders", "/messages?topic=Orders"):
                 page = await page_with(browser, dashboard.url + path, "Orders")
                 assert "AclException" not in page
+
+
+async def test_refused_keys_are_named_as_the_cause_of_a_refused_change(
+    tmp_path: Path, browser: aiohttp.ClientSession
+) -> None:
+    async with (
+        Brokers(tmp_path, name_servers=1, **WITH_USERS) as group,
+        Dashboard(Settings(await group.name_server(), port=0)) as dashboard,
+    ):
+        await page_with(browser, f"{dashboard.url}/topics", "The brokers refuse the keys")
+        form = {"name": "Orders", "token": dashboard._guard._token}
+        async with browser.post(f"{dashboard.url}/topic/delete", data=form) as answer:
+            told = await answer.json()
+    assert told["problem"] == "Nothing was changed, because the messages could not be counted"
+    [cause] = told["texts"]
+    assert cause.startswith("The brokers refuse the keys")
+    assert "retireGroup" not in cause
 
 
 async def test_pages_without_a_name_server(tmp_path: Path, browser: aiohttp.ClientSession) -> None:
@@ -307,6 +325,31 @@ async def test_only_forms_of_its_own_pages_change_anything(
             }
         assert (await admin.settings("Payments"))["RaftNode00"].queues == 2
     assert "/topics/create {'name': 'Payments', 'queues': '2'}: The topic" in caplog.text
+
+
+async def test_a_release_names_the_other_holds_that_end_or_stay(
+    where: str, browser: aiohttp.ClientSession
+) -> None:
+    async with Dashboard(Settings(where, port=0)) as dashboard, Admin(where) as admin:
+        await admin.reset("stock", "Orders", "earliest")
+        page = await page_with(browser, f"{dashboard.url}/consumers", "No reader yet")
+        form = {"group": "stock", "topic": "Orders", "token": re.findall(TOKEN, page)[0]}
+
+        async def shown(way: str) -> str:
+            url = f"{dashboard.url}/preview/holder/release"
+            async with browser.post(url, data=form | {"way": way}) as answer:
+                return (await answer.json())["texts"][-1]
+
+        assert "retention may remove its 1 unread message." in await shown("skip")
+        for way in ("leave", "exempt_group", "delete_group"):
+            assert "still holds 1 message for its first consumer group" in await shown(way)
+        await admin.mark_topic_read("Orders")
+        for way in ("skip", "leave"):
+            assert await shown(way) == "stock loses at most 1 unfinished message of Orders."
+        async with SimpleConsumer("stock", "Orders", where) as worker:
+            [message] = await worker.receive(1, timeout=30)
+            assert "run mqadmin skipAccumulatedMessage -g stock -t Orders" in await shown("skip")
+            await worker.ack(message)
 
 
 async def test_a_change_that_would_reorder_keys_needs_consent(
