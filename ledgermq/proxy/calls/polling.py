@@ -32,10 +32,12 @@ _POP_MS: Final = 3000
 _EARLY_END_S: Final = 0.01
 
 
-def has_one_source(client: Consumer, topic: str) -> bool:
-    """Whether a consumer is known to read only this topic, from one broker group."""
+def has_one_source(client: Consumer, topic: str, broker_name: str) -> bool:
+    """Whether a consumer is known to read only this topic, from only this broker group."""
     route = client.shared.upstream.ready_route(topic)
-    return route is not None and len(client.subscriptions) <= 1 and len(route.brokers) <= 1
+    # The client's route may still have a broker group that has gone from this one.
+    is_only = route is not None and route.brokers.keys() <= {broker_name}
+    return is_only and len(client.subscriptions) <= 1
 
 
 async def poll(
@@ -45,7 +47,7 @@ async def poll(
     start_ms, upstream = mono_ms(), client.shared.upstream
     await upstream.open(timeout_ms)
     await upstream.instance.routes.get(header.topic, timeout_ms)
-    if not header.poll_time or has_one_source(client, header.topic):
+    if not header.poll_time or has_one_source(client, header.topic, broker_name):
         return await pop(client, header, broker_name, timeout_ms)
     step_ms, until = 0, None
     while True:

@@ -34,15 +34,18 @@ async def test_a_poll_lasts_until_any_topic_has_a_message(tmp_path, topic, bodie
             assert [m.body for m in await asyncio.wait_for(polling, 9)] == bodies
 
 
-@pytest.mark.parametrize("is_down", [False, True])
-async def test_a_poll_ends_when_another_broker_group_has_a_message(tmp_path, is_down):
+@pytest.mark.parametrize("state", ["empty", "down", "down and gone from the proxy's route"])
+async def test_a_poll_ends_when_another_broker_group_has_a_message(tmp_path, state):
     async with Endpoint(tmp_path) as endpoint, endpoint.other_group("A") as empty:
         await endpoint.create("T", at=empty)
         await endpoint.create("T")
         assert await endpoint.receive("T", wait_ms=0, broker="A") == []
-        if is_down:
+        if state != "empty":
             await empty.crash()
             await until(lambda: not endpoint.lists("T", "A"))
+        if "gone" in state:
+            (shared,) = endpoint.app._clients._open
+            await shared.upstream.instance.routes.refresh("T")
         await endpoint.group.send("T", b"x")
         assert await asyncio.wait_for(endpoint.receive("T", broker="A", **LONG), 9) == []
 
