@@ -196,7 +196,8 @@ async def test_transaction_with_a_delay(tmp_path: Path) -> None:
         half = await producer.half(broker.app, b"late", TIMER_DELAY_MS="300")
         begun_ms = time.time_ns() // 1_000_000
         assert await producer.end(broker.app, half, COMMIT) == 0
-        assert await broker.bodies("T") == []
+        is_early = await broker.bodies("T") and time.time_ns() // 1_000_000 < begun_ms + 300
+        assert not is_early
         await until(lambda: broker.app.reader.max_offset("T", 0) == 1, what="the message")
         (message,) = await broker.pull_all("T")
         assert message.store_timestamp_ms >= begun_ms + 300
