@@ -133,6 +133,7 @@ def test_runs_detect_a_vote_that_is_not_saved(monkeypatch: pytest.MonkeyPatch) -
     assert first_violation() in {"durable_votes", "persisted_term", "persisted_standing"}
 
 
+@pytest.mark.thorough
 def test_runs_detect_pre_votes_counted_as_votes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

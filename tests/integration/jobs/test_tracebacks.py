@@ -4,6 +4,8 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.cluster import ROOT
 
 TESTS = """
@@ -69,6 +71,7 @@ def test_good_failed_handler_of_a_user():
 """
 
 
+@pytest.mark.thorough
 def test_only_unexpected_faults_fail_their_test(tmp_path):
     (tmp_path / "test_it.py").write_text(TESTS)
     pytest = [sys.executable, "-m", "pytest", "-c", "pyproject.toml", "--tb=no"]

@@ -15,6 +15,7 @@ from .run_settings import has_archive
 SEEDS = list(islice(filter(has_archive, count()), 1, 9))
 
 
+@pytest.mark.thorough
 def test_archive_keeps_up_under_faults() -> None:
     outcome = run_seed(SEEDS[0], trouble_us=10 * S)
     assert not outcome.violation, outcome.text

@@ -48,6 +48,7 @@ def problems(calm: Calm) -> list[str]:
 
 
 @pytest.mark.parametrize("is_copy", [True, False], ids=["copied", "same disk"])
+@pytest.mark.thorough
 def test_all_nodes_move_in_turn(is_copy: bool) -> None:
     with calm_group(grows=True) as calm:
         for member in (*calm.followers, calm.leader):

@@ -16,7 +16,7 @@ from .calm import QUIET, Calm
 from .member import Member
 
 STEP_MS, POLL_MS = 50, 500
-SEEDS = [pytest.param(seed, marks=[pytest.mark.thorough] * (seed >= 6)) for seed in range(120)]
+SEEDS = [pytest.param(seed, marks=[pytest.mark.thorough] * (seed >= 2)) for seed in range(120)]
 
 
 class Watched(Calm):

@@ -22,9 +22,8 @@ def test_every_rule_holds_after_every_step(seed: int) -> None:
     assert outcome.read
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(4, marks=pytest.mark.thorough), 9], ids=["replicas", "with clients"]
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", [4, 9], ids=["replicas", "with clients"])
 def test_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
     """Runs do not depend on hashes of strings or on addresses of objects."""
     code = (

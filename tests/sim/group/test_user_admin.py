@@ -14,6 +14,7 @@ from .user_admin import has_users
 SEEDS = list(islice(filter(has_users, count()), 5))
 
 
+@pytest.mark.thorough
 def test_users_change_under_faults() -> None:
     """A short run may have a leader too rarely for any change."""
     for seed in SEEDS:

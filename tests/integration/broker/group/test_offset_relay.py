@@ -205,6 +205,7 @@ async def test_a_leader_without_a_successor_keeps_the_offset(tmp_path: Path) -> 
         await until(lambda: leader.metadata.offset("CG", "T", 0) == 5, what="the offset")
 
 
+@pytest.mark.thorough
 async def test_a_stop_loses_no_offset_of_an_answered_pull(tmp_path: Path) -> None:
     """A SIGTERM loses nothing."""
     async with Brokers(tmp_path, nodes=3) as group:
