@@ -3,6 +3,7 @@
 The load generator is built again after a change of its sources, the server for a new version.
 """
 
+import os
 from pathlib import Path
 
 from tests.support import go
@@ -10,7 +11,7 @@ from tests.support import go
 LOAD = Path(__file__).parent / "load"
 NATS_MODULE = "github.com/nats-io/nats-server/v2"
 NATS_VERSION = "v2.15.4"
-ROCKETMQ_VERSION = "5.5.1"
+ROCKETMQ_VERSION = os.environ.get("BENCH_ROCKETMQ", "5.5.1")
 
 
 def build_load() -> Path:
