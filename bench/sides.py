@@ -19,7 +19,8 @@ Protocol = Literal["remoting", "grpc", "nats"]
 # Length of the load before the first measured row. HotSpot compiles code that has run thousands of
 # times: Java's figures rise for at least 15 s. CPython only needs to fill caches and create log
 # files.
-JVM_WARM_UP_S = 45.0
+# On two cores, the compilers of four JVMs still take over half a core after 45 s.
+JVM_WARM_UP_S = 150.0
 WARM_UP_S = 2.0
 _SENDS = (Load("warm-up", connections=64), Load("warm-up", connections=8, in_flight=64))
 # Only flows sign their requests and use TLS.
