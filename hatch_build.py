@@ -24,9 +24,9 @@ _CACHE = ROOT / "build" / "compiled"
 # The modules whose loops run for each byte of a request. The others mostly call Python's API, and
 # get -Og, which compiles in two thirds of the time of -O1. See docs/adr/0005.
 _LEVELS = {
-    "_checksum": "-O2", "_send_header": "-O2", "_fast_check": "-O1", "_grpc_calls": "-O1",
-    "_grpc_requests": "-O1", "_grpc_responses": "-O1", "_hpack": "-O1", "_messages": "-O1",
-    "_record": "-O1",
+    "_checksum": "-O2", "_mac": "-O2", "_send_header": "-O2", "_fast_check": "-O1",
+    "_grpc_calls": "-O1", "_grpc_requests": "-O1", "_grpc_responses": "-O1", "_hpack": "-O1",
+    "_messages": "-O1", "_record": "-O1",
 }  # fmt: skip
 _FLAGS = "-g0", "-fno-plt"
 # Stands in for Python's header. Cython releases every variable on every error path, and these
